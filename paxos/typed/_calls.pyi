@@ -9,6 +9,7 @@ from paxos.typed.codec.errors import Malformed
 from paxos.typed.declarations import ClassRules
 from paxos.typed.methods import Method
 from paxos.typed.tables._transaction import TableTransaction
+from paxos.typed.tables.old_callers import OldCallers
 
 #: The queries that are running, by the id of their state machine.
 ANSWERING: dict[int, Method]
@@ -29,7 +30,10 @@ def usual_reader(decode: Callable[[bytes], Any], general: Callable[[object], Any
 
 @final
 class CallPlan:
-    """How to read and run the calls with one ``head``. For ``wanted``, see :meth:`Codec.decode_arguments`."""
+    """How to read and run the calls with one ``head``. For ``wanted``, see :meth:`Codec.decode_arguments`.
+
+    ``caller`` names the caller's schema, or is empty. The head then ends with the value of that name.
+    """
 
     def __init__(
         self,
@@ -39,6 +43,7 @@ class CallPlan:
         names: tuple[str, ...],
         shapes: tuple[Shape, ...],
         run: Callable[..., object],
+        caller: str,
     ) -> None: ...
     @property
     def method(self) -> Any: ...
@@ -75,6 +80,7 @@ class CommandRunner:
         transaction: TableTransaction,
         refused: Callable[[Malformed], bytes],
         failed: Callable[[str, BaseException], object] | None,
+        old_callers: OldCallers | None = None,
     ) -> None: ...
     def run(self, calls: Iterable[bytes], until: int = ..., full_bytes: int = ...) -> list[bytes]:
         """Runs at least one call, and returns the outcomes. After an exception, a leader must drop the object.

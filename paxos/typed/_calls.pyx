@@ -99,14 +99,14 @@ cdef class CallPlan:
     """See the stub _calls.pyi."""
 
     cdef bytes head, name
-    cdef str label
+    cdef str label, caller
     cdef tuple wanted, shapes
     cdef object decode_arguments, decode_call
     cdef readonly object method, names, run
 
-    def __init__(self, bytes head not None, method, tuple wanted not None, names, tuple shapes not None, run):
+    def __init__(self, bytes head not None, method, tuple wanted not None, names, tuple shapes not None, run, str caller not None):
         self.head, self.method, self.wanted, self.names, self.shapes, self.run = head, method, wanted, names, shapes, run
-        self.label = f"{method.owner.__name__}.{method.name}"
+        self.label, self.caller = f"{method.owner.__name__}.{method.name}", caller
         self.name = head.partition(b"(")[0]     # for the log; a built-in command has its user there
         self.decode_arguments, self.decode_call = method.codec.logged.decode_arguments, method.codec.decode_call
 
@@ -134,6 +134,8 @@ cdef class Decoder:
             plan = <CallPlan?>self.new_plan(head)
             if len(head) <= LONGEST_CACHED_BYTES:
                 self.plans[head] = plan
+        if len(call) < len(plan.head) or memcmp(start, <const char *>plan.head, len(plan.head)) != 0:
+            raise Malformed("the name of the caller's schema has a value")
         self.last = plan
         return plan
 
@@ -165,11 +167,12 @@ cdef class CommandRunner:
     cdef TableTransaction transaction
     cdef Journal journal
     cdef object machine, results, encode, refused, failed
+    cdef dict old_callers
 
-    def __init__(self, machine, rules, TableTransaction transaction not None, refused, failed):
+    def __init__(self, machine, rules, TableTransaction transaction not None, refused, failed, dict old_callers=None):
         self.machine, self.transaction, self.journal = machine, transaction, transaction.journal
         self.calls, self.results, self.encode = rules.commands, rules.results, rules.results.encode_result
-        self.refused, self.failed = refused, failed
+        self.refused, self.failed, self.old_callers = refused, failed, old_callers
 
     def run(self, calls, int64_t until=INT64_MAX, int64_t full_bytes=INT64_MAX):
         cdef set lacked = set()
@@ -201,6 +204,8 @@ cdef class CommandRunner:
                 if lacked:
                     lacked.clear()
                 values = self.calls.arguments(plan, <bytes>call, True)
+                if self.old_callers and plan.caller in self.old_callers:
+                    lacked.update(self.old_callers[plan.caller](plan, values))
                 values.insert(0, self.machine)
             except BaseException as error:
                 self.mark(_name_in(<bytes>call) if plan is None else plan.name)

@@ -34,13 +34,14 @@ from paxos.typed.table_calls import add_table_calls
 from paxos.typed.tables._transaction import TRANSACTIONS, TableTransaction
 from paxos.typed.tables.applied_state import AppliedState
 from paxos.typed.tables.binding import bind
+from paxos.typed.tables.old_callers import OldCallers
 from paxos.typed.tables.stored import held_by
 
 
 class Bookkeeping:
     """The library's data about one object."""
 
-    __slots__ = ("answerer", "applied", "class_values", "state", "transaction")
+    __slots__ = ("answerer", "applied", "class_values", "old_callers", "state", "transaction")
 
     def __init__(self, state: StateSpec, transaction: TableTransaction) -> None:
         self.state, self.transaction = state, transaction
@@ -48,6 +49,8 @@ class Bookkeeping:
         self.answerer = Answerer(state.rules.queries, state.rules.results, _check_query, _unknown_query, transaction)
         #: The class-level attributes at the start. Checkpoints do not store them, so a later assignment is an error.
         self.class_values = state.class_values()
+        #: The recorded schemas that lack fields of this class.
+        self.old_callers: OldCallers = {}
         #: None: this object has no node.
         self.applied: AppliedState | None = None
 

@@ -17,6 +17,8 @@ from paxos.typed.codec.errors import Malformed, MissingResource
 from paxos.typed.declarations import rules_of
 from paxos.typed.methods import Declaration
 from paxos.typed.tables.binding import bind
+from paxos.typed.tables.names import names_of
+from paxos.typed.tables.old_callers import caller_name
 
 
 def command_in(machine_class: type[StateMachine], data: bytes) -> Command[Any]:
@@ -42,7 +44,7 @@ class _Descriptor[**P, R](Declaration, MethodOrMaker):
     def _maker(self, owner: type) -> Callable[..., Any]:
         """Returns the function that makes a typed value, for calls such as ``Bank.transfer("alice", "bob", 10)``."""
         name = next(name for base in owner.__mro__ for name, found in vars(base).items() if found is self)
-        return rules_of(owner).method(name).maker(self._makes)
+        return rules_of(owner).method(name).maker(self._makes, "" if self.is_query else caller_name(names_of(owner)))
 
     def _bound(self, machine: object) -> object:
         if ANSWERING and not self.is_query and id(machine) in ANSWERING:

@@ -10,7 +10,7 @@ the general code here. A *shape* is an annotation in a form that can check a val
 A call is a *head* such as ``transfer(source,target,amount)``, followed by an encoded value for each name in the head. The bytes
 do not depend on the class that made the call. So another release of the class accepts the call if the names and the values fit.
 It supplies its own default for a parameter that the call lacks. It ignores an unknown parameter only if the caller has left
-that at its default.
+that at its default. A command begins with such a parameter, whose name identifies the caller's schema (tables/old_callers.py).
 """
 
 import functools
@@ -40,6 +40,10 @@ from paxos.typed.codec.texts import brief, path_text, path_to, with_class
 from paxos.typed.tables._transaction import TRANSACTIONS
 
 _NO_DEFAULT: Final = inspect.Parameter.empty
+#: The name of a caller's schema begins with this. No parameter does, because Python mangles such a name in a class.
+CALLER_MARK: Final = "__"
+#: The value of that parameter: None, at its default. So a fingerprint leaves it out.
+_CALLER_VALUE: Final = b"\x91\x01\x80"
 
 
 def in_transaction(function: Callable[..., object], *, is_query: bool) -> Callable[..., object]:
@@ -180,26 +184,23 @@ class Method:
         self._readers = readers
         #: Decodes an outcome of this method. If the outcome is an exception, raises it.
         self.result = usual_reader(readers[0].decode_result, self._decode_outcome)
-        self._forms: dict[tuple[str, ...], _Form] = {}
 
-    def _form(self, names: tuple[str, ...]) -> _Form:
-        if names not in self._forms:
-            given = [self.signature.parameters[name] for name in names]
-            defaults = tuple(None if each.required else self.codec.encoded_default(each.default) for each in given)
-            head = f"{self.name}({','.join(names)})".encode()
-            self._forms[names] = _Form(
-                head, names, tuple(each.shape for each in given), defaults if any(defaults) else None
-            )
-        return self._forms[names]
+    def _form(self, names: tuple[str, ...], caller: str) -> _Form:
+        given = [self.signature.parameters[name] for name in names]
+        defaults = tuple(None if each.required else self.codec.encoded_default(each.default) for each in given)
+        head = f"{self.name}({','.join((caller, *names) if caller else names)})".encode()
+        head += _CALLER_VALUE if caller else b""
+        return _Form(head, names, tuple(each.shape for each in given), defaults if any(defaults) else None)
 
-    def maker(self, makes: type) -> Callable[..., Any]:
+    def maker(self, makes: type, caller: str = "") -> Callable[..., Any]:
         """Returns a function that takes the arguments of a call, and returns a Command or a Query.
 
-        It raises TypeError if the call does not fit the signature, and InvalidValue for a bad argument.
+        It raises TypeError if the call does not fit the signature, and InvalidValue for a bad argument. ``caller`` names the schema.
         """
         parameters = self.signature.parameters
         encode = self.codec.encode_call
         owner = self.owner
+        form_of = functools.cache(functools.partial(self._form, caller=caller))
         # The compiled fast path takes the calls with exactly `count` positional arguments. No call has -1, which turns it off.
         count = -1 if any(each.by_name for each in parameters.values()) else len(parameters)
         # Binding arguments is slow. So this caches _order(), by the number of positional arguments and the keywords.
@@ -211,11 +212,12 @@ class Method:
                 return self._in_transaction(*values, **named)
             if is_variadic:
                 bound = self._bound(values, named)
-                form, values = self._form(tuple(bound)), tuple(bound.values())
+                form, values = form_of(tuple(bound)), tuple(bound.values())
             else:
                 key = (len(values), *named)
                 if key not in orders:
-                    orders[key] = self._order(len(values), tuple(named))
+                    indexes = self._order(len(values), tuple(named))
+                    orders[key] = form_of(tuple(indexes)), list(indexes.values())
                 form, order = orders[key]
                 values += tuple(named.values())
                 values = tuple([values[index] for index in order])
@@ -227,16 +229,15 @@ class Method:
                 raise self._invalid(_violation_text(form.names, violation))
             return makes(self, data)
 
-        make = usual_maker(self, makes, encode, self._form(tuple(parameters)), count, general)
+        make = usual_maker(self, makes, encode, form_of(tuple(parameters)), count, general)
         make.__name__, make.__qualname__, make.__doc__ = self.name, self.what, self.function.__doc__
         make.__module__, returns = self.function.__module__, f"{makes.__name__}[{self.signature.result.text}]"
         vars(make)["__signature__"] = self.signature.binding.replace(return_annotation=returns)  # for help()
         return make
 
-    def _order(self, count: int, names: tuple[str, ...]) -> tuple[_Form, list[int]]:
-        """Returns the form of a call with ``count`` positional values and the keywords ``names``, and each parameter's index."""
-        bound = self._bound(range(count), {name: count + at for at, name in enumerate(names)})
-        return self._form(tuple(bound)), list(bound.values())
+    def _order(self, count: int, names: tuple[str, ...]) -> Mapping[str, int]:
+        """Returns the index of each parameter in a call with ``count`` positional values and the keywords ``names``."""
+        return self._bound(range(count), {name: count + at for at, name in enumerate(names)})
 
     def _bound(self, values: Sequence[object], named: Mapping[str, object]) -> Mapping[str, Any]:
         try:
@@ -331,7 +332,9 @@ class CallDecoder(Decoder):
         name, given = parsed_head(head)
         if (method := self.methods.get(name) or self.built_in.get(name)) is None:
             raise Unknown(f"there is no {self._noun} {name:.80}")
-        parameters = method.signature.parameters
+        parameters, caller = method.signature.parameters, ""
+        if given and given[0].startswith(CALLER_MARK) and given[0] not in parameters:
+            head, caller = head + _CALLER_VALUE, given.pop(0)
         if missing := [each.name for each in parameters.values() if each.required and each.name not in given]:
             raise Unknown(f"the argument {missing[0]} is missing")
         names = tuple(each for each in given if each in parameters)
@@ -339,7 +342,7 @@ class CallDecoder(Decoder):
         wanted = tuple(None if each in parameters else f"parameter {each:.80}" for each in given)
         direct = names == tuple(parameters) and not any(each.by_name for each in parameters.values())
         run = method.function if direct else self._with_defaults(method, names)
-        return CallPlan(head, method, wanted, names, tuple(parameters[each].shape for each in names), run)
+        return CallPlan(head, method, wanted, names, tuple(parameters[each].shape for each in names), run, caller)
 
     def _with_defaults(self, method: Method, names: tuple[str, ...]) -> Callable[..., object]:
         """Returns a function that calls a method with the values of the parameters ``names``, and defaults for the others."""

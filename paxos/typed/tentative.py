@@ -11,7 +11,7 @@ from typing import Final
 from paxos.machine.context import Context
 from paxos.machine.statemachine import StateMachine
 from paxos.typed._calls import CommandRunner
-from paxos.typed.bookkeeping import applied_state, object_beside, unknown_command
+from paxos.typed.bookkeeping import applied_state, bookkeeping_of, object_beside, unknown_command
 from paxos.typed.declarations import rules_of
 from paxos.typed.tables._entries import TrackedRows
 from paxos.typed.tables._journal import INIT_MARK, Journal
@@ -65,9 +65,8 @@ class Tentative:
                 f"the first rows of {machine_class.__name__} are larger than {MOST_WRITE_SET_BYTES:,} bytes. "
                 "Begin with an empty table, and fill it in pages with a command"
             ) from None
-        runner = CommandRunner(
-            self.machine, rules_of(machine_class), transaction, partial(unknown_command, root), failed
-        )
+        refused, old_callers = partial(unknown_command, root), bookkeeping_of(root).old_callers
+        runner = CommandRunner(self.machine, rules_of(machine_class), transaction, refused, failed, old_callers)
         self.run, self.wake, self.ask = runner.run, runner.wake, runner.ask
 
     def _begin(self, state: StoredState, stored_names: dict[str, bytes], others: int) -> None:

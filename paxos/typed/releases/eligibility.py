@@ -42,9 +42,11 @@ from paxos.group.system.records import ASK_TIME, Drop, SchemasSeen, SchemaStep
 from paxos.group.tasks.runner import Task
 from paxos.node.cluster.extension import GroupHost
 from paxos.status import Leader
+from paxos.typed.bookkeeping import bookkeeping_of
 from paxos.typed.releases.row_scan import PAGE_PAUSE_SECONDS, RowScan
 from paxos.typed.releases.verdict import Candidate, Verdict
 from paxos.typed.tables.dropping import due_drops, layout_after, tables_to_sweep
+from paxos.typed.tables.old_callers import old_caller
 from paxos.typed.write_sets._write_set_applier import WriteSetApplier
 
 #: The seconds until the next review of a group that catches up, or whose request has failed. They double, up to the longest.
@@ -129,6 +131,9 @@ class Eligibility:
     def set_schemas(self, recorded: RecordedSchemas, refusal: SchemaDiffers | None) -> None:
         """Takes the recorded schemas of the group's kind, and the reason why they refuse the schema of this node, if any."""
         self._recorded = recorded
+        for id_, machine in self._view.machines.items():
+            for each in recorded.schemas.values():
+                bookkeeping_of(machine).old_callers.update(old_caller(type(machine), id_, each.description))
         self._cluster_refusal = "" if refusal is None else str(refusal)
         self._schedule_review()
 

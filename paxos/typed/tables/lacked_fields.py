@@ -6,7 +6,8 @@
     the command stores that        refused: the note would be lost
 
 The leader collects the *lacked* fields while it decodes the arguments of a call: those that the caller's class does not have.
-If there are any, _transaction.pyx passes each row and each attribute that the call changes to this module, before it commits.
+old_callers.py adds those that a dict or an omitted parameter may stand for. If there are any, _transaction.pyx passes each row
+and each attribute that the call changes to this module, before it commits.
 
 The library cannot trace a value through the user's command. So it compares the row before and after, and refuses the call if
 the row loses a value of a lacked field and also gains an object that may have the default there. A command often copies its
@@ -22,19 +23,31 @@ from collections.abc import Iterator, Set
 from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
+from msgspec import Struct
+
 from paxos.errors import VersionRefused
 from paxos.typed.codec._shapes import ABSENT
 from paxos.typed.codec.caching import cached
 from paxos.typed.codec.classes import FIELDS_SET, describe
 from paxos.typed.codec.containers import DICTS
 from paxos.typed.codec.errors import Malformed, Unstorable
+from paxos.typed.codec.hints import is_typed_dict
 from paxos.typed.codec.stored_names import stored_name
 from paxos.typed.codec.texts import parts_of
 from paxos.typed.tables.row_codec import RowCodec, attributes_of
 
+
+class Omitted(Struct, frozen=True, eq=False):
+    """A field that the caller lacks, with its name in the code, and the value that the command gets in its place."""
+
+    cls: type
+    name: str
+    filled: object
+
+
 #: The fields that only one side of a call knows; see ``LACKED.fields``. A class with a name in the code is a field that the
 #: caller lacks. A stored name alone is a field that the leader lacks, and for which the caller has sent its default.
-Lacked = Set[str | tuple[type, str]]
+Lacked = Set[str | tuple[type, str] | Omitted]
 #: A comparison encodes a row at most so many times. Objects that refer to each other would otherwise take quadratic time.
 _MOST_ROW_COPIES: Final = 32
 #: A row leaves out its defaults, which may be longer than the row.
@@ -60,19 +73,17 @@ def refuse_reset(codec: RowCodec, lacked: Lacked, where: str, before: bytes, aft
 
     The places of the objects do not count, because the caller may have reordered them.
     """
-    # A caller chooses the size of `lacked`, and this runs for each row. So nothing here walks through it.
     if kept := [f"{class_name}.{name}" for class_name, name in codec.unknown_in(before) if name in lacked]:
         raise VersionRefused(
             f"{where} has a value of {min(kept)}, and the caller has sent the default. The leader's class lacks "
             "that field. Deploy a release that has it"
         )
-    lacked_by_caller = codec.fields_with_defaults & lacked
-    if before == after or not lacked_by_caller:
+    if before == after or not (omitted := _lacked_by_caller(codec, lacked)):
         return
     try:
-        old, new = _parts_in(_decoded(codec, before)), _parts_in(_decoded(codec, after))
+        old, new = parts_in(_decoded(codec, before)), parts_in(_decoded(codec, after))
         comparison = _Comparison(codec, where, len(before) + len(after))
-        reset = [title for cls, name in lacked_by_caller for title in comparison.reset_fields(cls, name, old, new)]
+        reset = [title for each in omitted for title in comparison.reset_fields(each, old, new)]
     except Malformed, Unstorable:
         raise VersionRefused(
             f"{where} has a value that neither the caller's class nor the leader's can hold. Use the release that wrote it"
@@ -87,13 +98,17 @@ def refuse_attribute_reset(
     """Like :func:`refuse_reset`, for an attribute of the state machine. It may itself have the name of a lacked field."""
     where = f"{owner.__name__}.{name}"
     refuse_reset(codec, lacked, where, before, after)
-    for cls, field in codec.fields_with_defaults & lacked:
-        if before != after and name in _matching_fields(owner, cls, field):
+    for each in _lacked_by_caller(codec, lacked):
+        if before != after and name in _matching_fields(owner, each.cls, each.name):
             old, new = _decoded(codec, before), _decoded(codec, after)
-            filled = _default(cls, field)
-            is_reset = _may_come_from(new, filled) or _may_come_from(new, _default(owner, name))
-            if is_reset and _identity(codec, old) not in (_identity(codec, new), _default_identity(codec, filled)):
+            is_reset = _may_come_from(new, each.filled) or _may_come_from(new, default_of(owner, name))
+            if is_reset and _identity(codec, old) not in (_identity(codec, new), _default_identity(codec, each.filled)):
                 raise _refusal(owner.__name__, where)
+
+
+def _lacked_by_caller(codec: RowCodec, lacked: Lacked) -> list[Omitted]:
+    in_objects = [Omitted(cls, name, default_of(cls, name)) for cls, name in codec.fields_with_defaults & lacked]
+    return in_objects + [each for each in lacked if isinstance(each, Omitted)]
 
 
 def _refusal(where: str, field: str) -> VersionRefused:
@@ -110,14 +125,13 @@ class _Comparison:
         self._codec, self._where, self._size = codec, where, size
         self._bytes_left = 0
 
-    def reset_fields(self, cls: type, name: str, old: list[object], new: list[object]) -> Iterator[str]:
-        """Yields the titles of the fields that a call has reset, if its argument of the class ``cls`` has lacked ``name``.
+    def reset_fields(self, field: Omitted, old: list[object], new: list[object]) -> Iterator[str]:
+        """Yields the titles of the fields that a call has reset, whose caller lacks ``field``.
 
         ``old`` and ``new`` have the objects in the row before and after the call.
         """
-        before, after = _fields_like(cls, name, old), _fields_like(cls, name, new)
-        filled = _default(cls, name)  # the value that the leader has put into the argument
-        harmless = {ABSENT, _default_identity(self._codec, filled)}
+        before, after = _fields_like(field.cls, field.name, old), _fields_like(field.cls, field.name, new)
+        harmless = {ABSENT, _default_identity(self._codec, field.filled)}
         self._bytes_left = _MOST_ROW_COPIES * self._size + _SPARE_BYTES
         removed = self._count_values(before) - self._count_values(after)
         lost = [(title, value) for title, value in removed if value not in harmless]
@@ -131,7 +145,7 @@ class _Comparison:
             unmatched[holder] -= 1
             is_new = unmatched[holder] < 0
             # The command may store the default of the argument, or leave the field to the default of the stored class.
-            defaults = filled, _default(type(each.holder), each.name)
+            defaults = field.filled, default_of(type(each.holder), each.name)
             may_be_default = any(_may_come_from(each.value, default) for default in defaults)
             if is_new and (may_be_default or _has_validator(type(each.holder), each.name)):
                 gained.add(self._identity(each.value))
@@ -204,12 +218,12 @@ def _may_come_from(value: Any, default: Any) -> bool:
 
 def _fields_like(cls: type, name: str, parts: list[object]) -> list[_Field]:
     """Returns each field or dict item in ``parts`` that has the name of the field ``name`` of ``cls``."""
-    found = []
+    found, siblings = [], cls.__annotations__ if is_typed_dict(cls) else describe(cls).fields
     for part in parts:
         if isinstance(part, dict):  # a TypedDict, or the result of model_dump(), which may leave a default out
             keys = [key for key in {name, stored_name(cls, name)} if dict.__contains__(part, key)]
             found += [_Field(part, key, dict.__getitem__(part, key)) for key in keys]
-            if not keys and not dict.keys(part).isdisjoint(describe(cls).fields):
+            if not keys and not dict.keys(part).isdisjoint(siblings):
                 found.append(_Field(part, name, ABSENT))
         found += [_Field(part, each, getattr(part, each, ABSENT)) for each in _matching_fields(type(part), cls, name)]
     return found
@@ -223,19 +237,20 @@ def _matching_fields(holder: type, cls: type, name: str) -> list[str]:
     ]
 
 
-def _default(cls: type, name: str) -> object:
-    make = None if cls is dict else describe(cls).defaults.get(name)
+def default_of(cls: type, name: str) -> object:
+    """Returns the default of a field, or ABSENT."""
+    make = None if cls is dict or is_typed_dict(cls) else describe(cls).defaults.get(name)
     return ABSENT if make is None else make()
 
 
-def _parts_in(row: object) -> list[object]:
+def parts_in(row: object) -> list[object]:
     """Returns the objects and containers in a row, at any depth."""
     found = []
     waiting = [row]
     seen = {id(row)}
     for value in waiting:  # the list grows
         parts = [] if isinstance(value, enum.Enum) else [part for _, part in parts_of(value)]
-        if parts:
+        if parts or isinstance(value, DICTS):
             found.append(value)
         for part in parts:
             if id(part) not in seen:

@@ -1,0 +1,54 @@
+"""Finds the fields that an older caller does not know, where the arguments of its call do not show that (rule 85).
+
+An object in the arguments describes its class. But a dict does not, and neither does an omitted parameter. So each command names
+the fields of its caller's schema by a checksum, and the leader looks that up among the recorded schemas. lacked_fields.py then
+refuses the call if it resets such a field.
+"""
+
+import functools
+import zlib
+from collections.abc import Callable, Iterator
+
+from paxos.typed._calls import CallPlan
+from paxos.typed.codec.annotations import ITEMS
+from paxos.typed.codec.classes import EXTRA, type_name
+from paxos.typed.codec.containers import DICTS
+from paxos.typed.declarations import rules_of
+from paxos.typed.methods import CALLER_MARK
+from paxos.typed.tables.lacked_fields import Omitted, default_of, parts_in
+from paxos.typed.tables.names import ATTRIBUTE, FIELD, ROOT, Names, decode_names, names_of
+
+#: By the name of a caller's schema: a function that takes a call's plan and arguments, and yields the fields that it omits.
+OldCallers = dict[str, Callable[[CallPlan, list[object]], Iterator[Omitted]]]
+
+
+def _fields(names: Names) -> set[tuple[str, str]]:
+    parts = [(class_name, name, part) for class_name, each in names.items() for name, part in each.parts.items()]
+    return {(cls, name) for cls, name, part in parts if part.sort in (ATTRIBUTE, FIELD) and name not in (ITEMS, EXTRA)}
+
+
+def caller_name(names: Names) -> str:
+    """Returns the name of a schema in the head of a call. Schemas with the same fields share it."""
+    text = " ".join(sorted(map(".".join, _fields(names))))
+    return f"{CALLER_MARK}{zlib.crc32(text.encode()):08x}"
+
+
+@functools.lru_cache(maxsize=1024)
+def old_caller(owner: type, machine: int, description: str) -> OldCallers:
+    """Returns the entry for the callers with a recorded schema. It is empty if their classes have all fields of ``owner``."""
+    theirs, own, stored = decode_names(description).get(machine, {}), names_of(owner), rules_of(owner).stored
+    classes = {type_name(cls): cls for cls in (*stored.classes, *stored.fields)} | {ROOT: owner}
+    lacked = [
+        (classes[cls], own[cls].parts[name].name) for cls, name in _fields(own) - _fields(theirs) if cls in theirs
+    ]
+    return {caller_name(theirs): functools.partial(_omitted, lacked)} if lacked else {}
+
+
+def _omitted(lacked: list[tuple[type, str]], plan: CallPlan, values: list[object]) -> Iterator[Omitted]:
+    defaults = {name: each.default for name, each in plan.method.signature.parameters.items() if name not in plan.names}
+    dicts = [each for each in parts_in([*values, *defaults.values()]) if isinstance(each, DICTS)]
+    for cls, name in lacked:
+        if name in defaults:
+            yield Omitted(cls, name, defaults[name])
+        elif name not in plan.names and any(name not in each for each in dicts):
+            yield Omitted(cls, name, default_of(cls, name))
