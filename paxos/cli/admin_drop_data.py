@@ -37,8 +37,7 @@ def command(names: tuple[str, ...], yes: bool, at: Target | None, path: Path | N
     meanwhile. Once the drop is recorded, the cluster finishes it by itself. A stopped lone node may also drop a NAME of its last
     schema, and does so at its next start. See `paxos help change-your-code`.
 
-    A backup from before the drop keeps the values. If you use a dropped name again, and later restore that backup: start the
-    release of the backup, repeat the drop, and only then deploy.
+    A backup from before the drop keeps the values. So a cluster never takes a dropped name again. A lone node does.
     """
     if yes and not names:
         raise click.UsageError("--yes needs the names to drop. The command without --yes lists them")

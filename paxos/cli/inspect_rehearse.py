@@ -26,7 +26,7 @@ from paxos.cli.inspect_sources import ExcerptRequest, group_at, node_options
 from paxos.cli.params import json_option
 from paxos.errors import group_title, kind_title, listed, printable
 from paxos.offline.backups.backup_reader import groups_in_backup
-from paxos.offline.rehearsal import Rehearsal, drop_count_text, rehearse, rehearse_kind
+from paxos.offline.rehearsal import Rehearsal, rehearse, rehearse_kind
 from paxos.offline.replay import GroupSource, StoredGroup, known_name, machines_of
 from paxos.offline.stopped_node import Progress
 
@@ -133,8 +133,6 @@ def _findings(reports: list[Rehearsal]) -> Iterator[str]:
             problems.setdefault(report.problem, []).append(report)
     for problem, same in problems.items():
         yield from _lines(f"{listed([*map(_title, same)])}: {problem}")
-        if counts := [each.values_to_drop for each in same if each.values_to_drop is not None]:
-            yield f"  {drop_count_text(sum(counts))} in the rehearsed groups"
     if differing := [(each.group, each.difference) for each in reports if each.difference is not None]:
         group, found = differing[0]
         start = "a new object" if found.checkpoint is None else f"checkpoint {found.checkpoint}"
@@ -270,8 +268,8 @@ def command(
             )
         if conclusion == "failed" and locations["backup"] and any(each.is_new_class for each in reports):
             click.echo(
-                "This is the verdict for a deployment. After a restore, missing names only warn. For that verdict, restore "
-                "the backup, and give one of the new directories as --path."
+                "This is the verdict for a deployment. After a restore, names that are merely missing only warn. For that "
+                "verdict, restore the backup, and give one of the new directories as --path."
             )
         for line in (*_findings(reports), *_summary(reports, others), *(f"code: {each}" for each in code), last):
             click.echo(printable(line))

@@ -15,17 +15,16 @@ from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
 
-from paxos.errors import CorruptState, PaxosError, SchemaDiffers, StateMachineFailed, StorageError, UnknownVersion
+from paxos.errors import CorruptState, PaxosError, StateMachineFailed, StorageError, UnknownVersion
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore, Manifest
 from paxos.group.checkpoints.snapshot import has_checkpoints
 from paxos.group.system.answers import Runs
 from paxos.group.system.recorded_schemas import NO_SCHEMAS, RecordedSchemas, other_machines
-from paxos.group.system.recorded_schemas import drop_count_text as drop_count_text
 from paxos.group.system.records import BATCHES, CALLS_ID, SYSTEM_ID, WRITE_SETS_ID, Check, JoinParts, decode
 from paxos.group.system.results import OtherResults as OtherResults
 from paxos.machine.statemachine import FIRST_RESERVED_ID, StateMachineFactory
 from paxos.offline.replay import GroupSource, OfflineReplica, machines_of, replica, scratch_files
-from paxos.typed.releases.data_drops import DataDrops, Name, count_group, names_in
+from paxos.typed.releases.data_drops import DataDrops
 from paxos.typed.releases.fitting import after_drops, check_fit
 from paxos.typed.releases.schema import Schema, schema_of
 
@@ -79,8 +78,6 @@ class Rehearsal:
     """The time that it took to check the rows and to fill the indexes of a typed class."""
     warnings: list[str] = field(default_factory=list)
     """A node would log these, or raise them as an alarm."""
-    values_to_drop: int | None = None
-    """If the problem offers ``drop-data``: the number of values that it would delete in this group."""
     problem: str | None = None
     """Why a node with this code would stop, or not start."""
 
@@ -256,27 +253,12 @@ def _rehearse_schema(source: GroupSource, factory: StateMachineFactory, revision
     known = source.classes[source.kind]
     if drops := [each for each in source.ordered.get(source.kind, NO_SCHEMAS).drops if not known.has_drop(each)]:
         known = known.with_drops(DataDrops.record_for(source.kind, known, drops))
-    try:
-        own = _validated_schema(known, factory, report)
-    except SchemaDiffers:
-        refused = schema_of(machines_of(factory))
-        if refused is not None and (names := refused.withdrawn_names(known)):
-            report.values_to_drop = _count_values_to_drop(source, names, report)
-        raise
+    own = _validated_schema(known, factory, report)
     with replayed(source, source.without_code(), revision, None, report) as copy:
         begun = time.perf_counter()
         states = after_drops(copy.stored_states(), known.drops, 0 if source.row is None else source.row.id)
         report.warnings += check_fit(states, own, known, copy.state.agreed.schemas_seen)
         report.seconds = time.perf_counter() - begun
-
-
-def _count_values_to_drop(source: GroupSource, names: list[Name], report: Rehearsal) -> int:
-    found: dict[Name, int] = {}
-    others = names_in(source.classes[source.kind].union).difference(names)
-    with replayed(source, source.without_code(), None, None, report) as copy:
-        for _ in count_group(copy.stored_states(), others, found):
-            pass
-    return sum(found.get(name, 0) for name in names)
 
 
 def _rehearse_bytes(source: GroupSource, factory: StateMachineFactory, revision: int, report: Rehearsal) -> None:

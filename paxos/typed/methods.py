@@ -171,7 +171,8 @@ class Method:
         codec: CallCodec,
         readers: Sequence[ClassCodec],
     ) -> None:
-        self.owner, self.name = owner, name
+        self.owner: type = owner
+        self.name: str = name
         #: Names the method in messages, as in ``Bank.transfer``.
         self.what = signature.what
         self.owner_name = type_name(owner)
@@ -193,9 +194,9 @@ class Method:
         return _Form(head, names, tuple(each.shape for each in given), defaults if any(defaults) else None)
 
     def maker(self, makes: type, caller: str = "") -> Callable[..., Any]:
-        """Returns a function that takes the arguments of a call, and returns a Command or a Query.
+        """Returns a function that takes the arguments of a call, and returns a Command or a Query of the schema ``caller``.
 
-        It raises TypeError if the call does not fit the signature, and InvalidValue for a bad argument. ``caller`` names the schema.
+        It raises TypeError if the call does not fit the signature, and InvalidValue for a bad argument.
         """
         parameters = self.signature.parameters
         encode = self.codec.encode_call

@@ -6,17 +6,18 @@ The ledgers themselves notice a lost value or a wrong index; see :mod:`simulatio
 import asyncio
 import io
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AbstractContextManager
 from functools import partial
 from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
 from paxos.errors import NotAvailable, SchemaDiffers
+from paxos.group.system.recorded_schemas import RecordedSchemas
 from paxos.typed.bookkeeping import applied_state
 from paxos.typed.releases.schema import schema_of
 from simulation import brought_back
-from simulation.ledgers import KIND, THREAD_KIND, AnyLedger, Release, expect
+from simulation.ledgers import KIND, THREAD_KIND, AnyLedger, Release
 from simulation.table_ledgers import ADDED_NAMES, RETIRED_NAMES, AnyTableLedger
 
 if TYPE_CHECKING:
@@ -68,13 +69,15 @@ class Restarts:
         self._hits["deployments"] += 1
         self.done = True
 
-    def release_for_restore(self) -> int:
-        return 1 if self._spoils else self.last
+    def release_for_restore(self, kinds: Mapping[str, RecordedSchemas]) -> int:
+        """Release 2 replaces tables, so a backup that does not know the last release begins with the first one."""
+        return 1 if self._spoils or (self._sim.tables and not self._is_recorded(self.last, kinds)) else self.last
 
     async def continue_after_restore(self, old: Restarts) -> None:
         self.last, self._readers, self._is_restored = old.last, old._readers, True
         if self._spoils:
             await self._repeat("the correction of the rows", partial(self._spoil, 0))
+        if any(each.number != self.last for each in self._sim.code.values()):
             await self._roll_out(self.last)
 
     async def check(self, group: str) -> None:
@@ -91,8 +94,8 @@ class Restarts:
         for release in self._readers:
             copy = copy_as(sim.releases[Release(release)].plain, sim.machine(node, group=group))
             copy.entries()
-            if release == 4 and not self._is_restored:
-                expect("points after their drop", copy.all_points(), copy.model_of_points({4}))
+            if release == 4 and not self._is_restored and any(copy.all_points().values()):
+                raise NotAvailable("the group still has the dropped points")
 
     # -- restarts
 
@@ -121,14 +124,15 @@ class Restarts:
                 await self._pause()
             self._restart(node, release)
 
+    def _is_recorded(self, release: int, kinds: Mapping[str, RecordedSchemas]) -> bool:
+        own = schema_of({0: self._sim.releases[Release(release)].plain()})
+        assert own is not None
+        return all(kind in kinds and kinds[kind].number(own.checksum) for kind in ("", KIND, THREAD_KIND))
+
     async def _check_recorded(self, release: int) -> None:
         """A class may be refused if it first appears after its successor. So the operator waits for each record."""
-        sim = self._sim
-        own = schema_of({0: sim.releases[Release(release)].plain()})
-        assert own is not None
-        newest = sim.cluster.newest()
-        kinds = {} if newest is None else newest.groups.first.agreed.versions.classes
-        if not all(kind in kinds and kinds[kind].number(own.checksum) for kind in ("", KIND, THREAD_KIND)):
+        newest = self._sim.cluster.newest()
+        if newest is None or not self._is_recorded(release, newest.groups.first.agreed.versions.classes):
             raise NotAvailable(f"release {release} is not recorded")
 
     async def _introduce(self, release: int) -> None:
@@ -206,9 +210,9 @@ class Restarts:
                     raise NotAvailable(f"node {node} is ready in group {group!r}")
 
     async def _drop_data(self) -> None:
-        """Withdraws release 3, and drops its values. Release 4 then has the same names again."""
+        """Withdraws release 3, and drops its values. The class of release 4 then shows that they are gone."""
         await self._roll_out(2)
-        names, self._readers, self.last = ADDED_NAMES, {1, 2, 4}, 4
+        names, self._readers, self.last = ADDED_NAMES, {1, 2, 4}, 2
         if self._dice.random() < 0.5:
             names, self._readers = ADDED_NAMES + RETIRED_NAMES, {2, 4}
         titles = {prefix + name for prefix in ("", f"{KIND}:", f"{THREAD_KIND}:") for name in names}

@@ -26,6 +26,8 @@ from paxos.offline.backups.archive_catalog import list_archive
 from paxos.offline.backups.archive_reader import group_in_archive
 from paxos.offline.backups.restore import restore
 from paxos.offline.moments import Moment
+from paxos.offline.replay import StoredGroup
+from paxos.offline.stopped_node import StoppedNode
 from paxos.testing.cluster import SECOND, Disk, SimReplica, Violation
 from paxos.testing.faults import GROUPS
 from simulation.archives import Archives, is_listed
@@ -144,11 +146,12 @@ def _restore(
             *backups, before=before, to=Path(folder, "new"), nodes=range(1, count + 1), copy=False, accept_loss=True
         )
         disks = {node: _files(Path(directory)) for node, directory in made.directories.items()}
+        with StoppedNode(made.directories[1]) as first:
+            release = service.deployments.release_for_restore(StoredGroup(first).classes)
     kept = {group: n for group, n in acknowledged.items() if group in service.groups and group not in made.lost_groups}
     kept |= dict.fromkeys(kept.keys() & made.cut_short if old.zones else (), 0)  # the restore has named these losses
     nodes = max(count, 4)
     schedule = [replace(fault, target=min(fault.target, nodes)) for fault in old.schedule if fault.kind in AGAIN]
-    release = service.deployments.release_for_restore()
     with ServiceCluster(
         old.seed,
         nodes,

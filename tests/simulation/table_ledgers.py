@@ -43,6 +43,7 @@ def _places(entries: list[Entry], release: int | None = None) -> list[int]:
 
 
 def _schema_of(release: int) -> int:
+    """As a default, this is a computed value. The nodes would refuse another literal for an attribute that nothing assigns."""
     return min(release, 3)
 
 
@@ -118,7 +119,7 @@ class FirstLedger(AnyTableLedger):
     """Notes its own entries in a field, a table and an attribute that later releases retire."""
 
     RELEASE = 1
-    begun_by: int = 1
+    begun_by: int = _schema_of(1)
     count: int = 0
     accounts: Table[int, Account]
     early_count: int = 0
@@ -185,7 +186,7 @@ class RenamedLedger(AnyTableLedger, AnyNewLedger, Outbox[Entry]):
     """Renames and retires names, changes defaults and types, and adds an index and the outbox."""
 
     RELEASE = 2
-    begun_by: int = 2
+    begun_by: int = _schema_of(2)
     total: int = 0
     books: Table[int, Book]
     narrowed: Table[int, int]  # type: ignore[assignment]
@@ -244,7 +245,7 @@ class WiderLedger(RenamedLedger):
     """Gives points to some accounts, and makes the labels unique. The other accounts go on with the default."""
 
     RELEASE = 3
-    begun_by: int = 3
+    begun_by: int = _schema_of(3)
     points: int = 0
     books: Table[int, WiderBook]  # type: ignore[assignment]
     by_points = Index[WiderBook]("books", "points")
@@ -290,7 +291,7 @@ class WiderLedger(RenamedLedger):
 
 
 class ReturnedLedger(WiderLedger):
-    """Is the class of release 3, after an operator has dropped its points. An older backup may still have them."""
+    """Reads a copy of the state after an operator has dropped the points of release 3. An older backup may still have them."""
 
     RELEASE = 4
 

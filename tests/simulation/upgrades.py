@@ -73,7 +73,7 @@ class Upgrades:
             self._hits["deployments" if release == 2 else "further upgrades"] += 1
         self.done = True
 
-    def release_for_restore(self) -> int:
+    def release_for_restore(self, _kinds: object) -> int:
         return self.last
 
     async def continue_after_restore(self, old: Upgrades) -> None:

@@ -194,11 +194,6 @@ def other_machines(
     )
 
 
-def drop_count_text(values: int) -> str:
-    """Ends a refusal that offers ``drop-data``."""
-    return f"The drop would delete {values:,} stored {'value' if values == 1 else 'values'}"
-
-
 def read_schemas(files: Files, cluster_token: str, name: str = FILE) -> dict[str, RecordedSchemas]:
     """Returns the schemas in the file, by kind. The log and the checkpoints have them, too, so a corrupt file does no harm."""
     if name not in files.names():

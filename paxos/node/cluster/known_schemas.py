@@ -37,7 +37,6 @@ from paxos.group.system.recorded_schemas import (
     DROPS_FILE,
     NO_SCHEMAS,
     RecordedSchemas,
-    drop_count_text,
     other_machines,
     read_schemas,
     write_schemas,
@@ -57,8 +56,6 @@ PAUSE_SECONDS: Final = 0.02
 CATCH_UP_NS: Final = 5 * 10**9
 #: The same for a lone node, which needs only its own log.
 LONE_CATCH_UP_NS: Final = 60 * 10**9
-#: A refusal waits this many seconds for the count of the values that its advice would delete.
-COUNT_SECONDS: Final = 5.0
 
 
 class KnownSchemas:
@@ -84,7 +81,6 @@ class KnownSchemas:
         self._validated_inputs: object = None  # the validation is repeated only when these change
         self._open_waits_until: int | None = None  # in ns; None: `open` does not wait for the verdict
         self._open_error: SchemaDiffers | None = None
-        self._counting: Task | None = None  # runs `_publish_with_counts`
         self._recording: Task | None = None  # runs `_propose_records`
         self._offline_drops = (
             read_schemas(first.engine.files(), log.cluster_token, DROPS_FILE) if log.bootstrapped else {}
@@ -227,7 +223,7 @@ class KnownSchemas:
 
     def _validate_schemas(self) -> None:
         """Reaches the verdict, unless nothing has changed since the last one. Call this only after the node has caught up."""
-        if self._counting is not None or self._open_error is not None:
+        if self._open_error is not None:
             return
         table = self._first.applier.machines.system.table
         used = {kind for kind in self._kinds.classes if table is not None and table.has_groups(kind)}
@@ -240,34 +236,7 @@ class KnownSchemas:
             if refusal is not None:
                 refusals[kind] = refusal
         self._validated_inputs = inputs
-        newly_refused = refusals.keys() - self.refusals.keys()
-        if any(map(self._withdrawn_names, newly_refused)):  # the refusal advises a drop, so count its values first
-            self._counting = self._tasks.start(self._publish_with_counts(refusals))
-        else:
-            self._publish_verdict(refusals)
-
-    def _withdrawn_names(self, kind: str) -> list[tuple[int, str]]:
-        """Returns the fields to which a release that was rolled back has given another default, with their state machines."""
-        own = self.own[kind]
-        return [] if own is None else own.withdrawn_names(self.of(kind))
-
-    async def _publish_with_counts(self, refusals: dict[str, SchemaDiffers]) -> None:
-        """Adds to the refusals how many values their advice would delete, if the leaders count them in time."""
-
-        async def count() -> None:
-            for kind in filter(self._withdrawn_names, [*refusals]):
-                with contextlib.suppress(PaxosError):  # the count is optional: `drop-data` shows it, too
-                    values = await self.drops.count_names(kind, self._withdrawn_names(kind), COUNT_SECONDS)
-                    refusals[kind] = SchemaDiffers(f"{refusals[kind]}. {drop_count_text(values)}")
-
-        counting = self._tasks.start(count())
-        async for _ in self._tasks.attempts(self._first.peers.deadline(COUNT_SECONDS), PAUSE_SECONDS, PAUSE_SECONDS):
-            if counting.done():
-                break
-        counting.cancel()
-        self._counting = None
         self._publish_verdict(refusals)
-        self._update_groups()
 
     def _publish_verdict(self, refusals: dict[str, SchemaDiffers]) -> None:
         """Makes a waiting ``open`` fail or return. If the node is open already, raises or ends the alarm."""
@@ -350,7 +319,7 @@ class KnownSchemas:
     def _kinds_to_record(self) -> list[str]:
         """Returns the kinds for which this node should now propose offline drops, or a new schema that is not refused."""
         first = self._first
-        if self.may_fail_to_open or self._counting is not None:
+        if self.may_fail_to_open:
             return []
         # A failed first group may still apply the records about the cluster (`follows_cluster`). But it proposes no schema if
         # its own state machines have no recorded schema yet (`unbound`).

@@ -123,11 +123,6 @@ class DataDrops:
             found += summed(self._host.cluster_token(), kind, known, used_names(known), groups)
         return found
 
-    async def count_names(self, kind: str, names: Sequence[Name], timeout: float) -> int:
-        """Returns the number of values in all groups, for some names that the majority's schema lacks."""
-        answers = await self._survey(kind, self._host.classes()[kind], timeout, counts=True)
-        return sum(count for each in answers.values() for name, count in each.counts if name in names)
-
     async def drop(self, tickets: Sequence[bytes], timeout: float) -> None:
         for kind, of_kind in by_kind(tickets).items():
             while record := await self._next_record(kind, of_kind, timeout):
@@ -226,10 +221,8 @@ class DataDrops:
             left += (
                 max(len(state.tables), 1) if due_drops(state, known.drops, id_, group.id) else tables_to_sweep(state)
             )
-        # A canary's names count, too, because the refusal of its successor says what their drop would delete.
-        used = names_in(known.schemas[known.of_majority()].description) & used_names(known) if known.schemas else ()
         try:
-            for _ in count_group(states, used, found) if question.counts else ():
+            for _ in count_group(states, used_names(known), found) if question.counts else ():
                 await self._tasks.sleep(PAGE_PAUSE_SECONDS)
         except PaxosError as error:
             return Unused(question, True, True, error=str(error))

@@ -341,7 +341,7 @@ class Eligibility:
         elif due := self._due_drops():
             layouts = {id_: layout_after(self._view.states[id_].present(), drops) for id_, drops in due.items()}
             await self._request_schema_step(layouts, host.agreed.schemas_seen)
-        elif self._layout_lacks_schema() and self._may_change_schemas() and not self._is_dropping():
+        elif self._may_add_schema() and not self._is_dropping():
             self._log_history_warnings()
             await self._request_schema_step(self._view.extended, self.next_schemas_seen())
         elif self._row_scan.fit and self._candidate().is_unchecked():
@@ -382,6 +382,9 @@ class Eligibility:
     def _layout_lacks_schema(self) -> bool:
         """Whether the schema fits the recorded types, but is not recorded yet. ``view.extended`` then has the new layouts."""
         return bool(self._view.extended)
+
+    def _may_add_schema(self) -> bool:
+        return self._layout_lacks_schema() and self._may_change_schemas() and not self._default_error()
 
     def _layouts_without_unused_schemas(self) -> dict[int, bytes]:
         """Returns a new layout for each state machine that has a schema which no member runs. Its indexes go with it."""
@@ -436,8 +439,14 @@ class Eligibility:
         if self._due_drops() or self._first_group_lags():
             return Verdict()  # an alarm might be false, because the layout or the recorded schemas are about to change
         if self._host.agreed.has_begun and not self._answers_queries():
-            return self._candidate().verdict(layout_error=self._view.refusal(), row_error="")
+            return self._candidate().verdict(layout_error=self._view.refusal() or self._default_error(), row_error="")
         return self._candidate().verdict(layout_error="", row_error=self._row_scan.error)
+
+    def _default_error(self) -> str:
+        if not self._layout_lacks_schema():
+            return ""
+        states = {id_: state.present() for id_, state in self._view.states.items()}
+        return self._candidate().refused_default(states, {id_: type(each) for id_, each in self._view.machines.items()})
 
     def _set_row_warning(self, text: str) -> None:
         if text:

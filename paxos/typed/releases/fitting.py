@@ -16,7 +16,7 @@ from paxos.typed.releases.schema import Schema
 from paxos.typed.releases.verdict import Candidate
 from paxos.typed.tables.applied_state import AppliedState
 from paxos.typed.tables.backfills import finish_backfills
-from paxos.typed.tables.dropping import droppable, due_drops, layout_after, with_swept_attributes
+from paxos.typed.tables.dropping import due_drops, layout_after, state_names, with_swept_attributes
 from paxos.typed.tables.loading import extended_layout
 from paxos.typed.tables.names import ROOT, decode_names
 from paxos.typed.tables.state_check import check_rows
@@ -56,6 +56,8 @@ def check_fit(states: Mapping[int, StoredState], own: Schema, known: RecordedSch
                 pass
     except TypeError as error:
         row_error = str(error)
+    if any(own.checksum not in state.classes for state in states.values()):
+        layout_error = candidate.refused_default(states, own.owners) or layout_error
     verdict = candidate.verdict(layout_error, row_error)
     if verdict.refusal:
         raise SchemaDiffers(verdict.refusal)
@@ -77,9 +79,7 @@ def revived_names(states: Mapping[int, StoredState], known: RecordedSchemas, gro
     """Returns the names that an old state of this group has, that were dropped since, and that a member's schema has again."""
     used, found = used_names(known), set()
     for id_, state in states.items():
-        stored = droppable(
-            {name: each for name, each in Recorded.decode(state.recorded).names.items() if each.in_state}
-        )
+        stored = state_names(Recorded.decode(state.recorded).names)
         dropped = {each.name for each in due_drops(state, known.drops, id_, group)}
         found |= {name for name in stored & dropped if (id_, name) in used}
     return sorted(found)

@@ -5,53 +5,56 @@ node/cluster/known_schemas.py records the schema of its node only after :meth:`S
 verdict.py decides on the rows of each group.
 
 For example, all nodes run release 1. Release 2 adds ``Order.public: bool = True``, reaches one node, and is taken back. It is
-*withdrawn*. Release 3 must now pass three checks:
+*withdrawn*. Release 3 must now pass these checks:
 
     check         against                               refuses, for example
     types         the *union* of releases 1 and 2       ``public: str``, because release 2 may have stored a bool there
     names         release 1, which most members run     an ``Order`` without ``price``, unless it retires that name
     defaults      the first default in the union        ``public: bool = False``, because the old rows would still show True
+    constants     release 1                             ``fee: int = 25`` after ``fee: int = 10``, if no method assigns it
+    drops         the names that were dropped           a new ``Order.note``, because a restore could revive the old values
 
 The checks cover each class that the state of any release has named, because a row may still have its objects under ``Any``.
-A lone node and a restored cluster only warn of names and defaults. typed/tables/changes.py compares types and names.
+A lone node and a restored cluster only warn of names and defaults, unless a new name may stand for a lost one.
+typed/tables/changes.py compares types and names.
 
 **The checksum** identifies a schema, and is the same on every Python. It covers stored names, types, defaults, indexes, events
 and signatures, but not the bodies of methods. Its first half leaves out the values of the defaults. Schemas with the same first
 half are *variants*, and count as one release. So a default such as ``datetime.now()`` does not make each start a new release.
 """
 
-import datetime
 import enum
 import hashlib
-import math
-import shlex
-import uuid
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
 import msgspec
 
-from paxos.errors import SchemaDiffers, kind_title
+from paxos.errors import SchemaDiffers, kind_title, listed
 from paxos.group.system.recorded_schemas import VARIANT_MARK, RecordedSchemas, other_machines
 from paxos.machine.statemachine import StateMachine
 from paxos.node.cluster.extension import ClusterHost
 from paxos.typed.codec.annotations import Annotations
 from paxos.typed.codec.caching import cached
-from paxos.typed.codec.classes import describe, is_foreign, tuple_fields, type_name
+from paxos.typed.codec.classes import EXTRA, describe, is_foreign, tuple_fields, type_name
 from paxos.typed.codec.hints import is_typed_dict
-from paxos.typed.codec.texts import exact, parts_of
+from paxos.typed.codec.texts import exact
 from paxos.typed.declarations import rules_of
-from paxos.typed.releases.data_drops import DataDrops, Name
+from paxos.typed.releases.data_drops import DataDrops
+from paxos.typed.releases.defaults import differs_at_each_start, has_literal, is_assigned
 from paxos.typed.tables.changes import Changes
 from paxos.typed.tables.declared import indexes_of
-from paxos.typed.tables.dropping import droppable, full_name, holders_of, title_of
+from paxos.typed.tables.dropping import droppable, full_name, holders_of, state_names, title_of
+from paxos.typed.tables.lacked_fields import default_of
 from paxos.typed.tables.names import (
     ROOT,
     TYPED_DICT,
     Names,
+    StoredPart,
     bound_by,
     decode_names,
     encode_names,
+    field_in_code,
     fields_in,
     names_of,
     union_of,
@@ -59,8 +62,6 @@ from paxos.typed.tables.names import (
 )
 
 GUIDE: Final = "`paxos help change-your-code`"
-#: ``time.time()`` has been larger since 2001.
-_EARLIEST_CLOCK_SECONDS: Final = 10**9
 
 #: The stored names of a class and of one of its fields. An attribute of the state machine has the class ROOT.
 _Field = tuple[str, str]
@@ -87,17 +88,8 @@ class Schema:
             raise refusal
         return [warning for check in self._checks(kind, known) for warning in check.run(lone=lone)]
 
-    def withdrawn_names(self, known: RecordedSchemas) -> list[Name]:
-        """Returns the state machine and the name of each field to which a withdrawn release has given another default."""
-        if not known.schemas or known.machines != self.machines:
-            return []
-        if self.names_in_the_way("", known):
-            return []  # the refusal is then about types
-        checks = self._checks("", known)
-        return [(check.machine, full_name(*field)) for check in checks for field in check.corrected_defaults()]
-
     def names_in_the_way(self, kind: str, known: RecordedSchemas) -> list[str]:
-        """Returns the names that an operator must drop, so that the types of this schema fit."""
+        """Returns the names that an operator must drop, so that this schema fits at a lone node."""
         return [title for check in self._checks(kind, known) for title in check.names_in_the_way()]
 
     def union_with(self, known: RecordedSchemas) -> str:
@@ -128,6 +120,7 @@ class _MachineCheck:
     def __init__(self, schema: Schema, machine: int, kind: str, known: RecordedSchemas) -> None:
         self.machine, self._kind, self._known = machine, kind, known
         self._owner = schema.owners[machine]
+        self._dropped = {each.name for each in known.drops if each.machine == machine}
         self._union = decode_names(known.union)[machine]
         self._own = bound_by(self._union, names_of(self._owner))
         self._changes = Changes(self._union, self._owner)
@@ -143,23 +136,28 @@ class _MachineCheck:
     def run(self, *, lone: bool) -> list[str]:
         """Returns the warnings, or raises SchemaDiffers."""
         title = f"{self._owner.__name__} does not fit the recorded schemas of {kind_title(self._kind)} (see {GUIDE})"
-        only_warns = lone or bool(self._known.restored_from)
+        is_restored = bool(self._known.restored_from)
+        only_warns = lone or is_restored
         try:
             self._changes.check_types()
+            reasons = ".\n".join([*self._name_errors(), *self._default_errors()])
+            if only_warns and self._renamed_fields():
+                raise TypeError(reasons)
             if only_warns:  # a missing default is among the errors about names, but no node can run without it
                 self._changes.check_defaults()
+            elif reasons:
+                raise TypeError(reasons)
+            if errors := [*self._skipped_release(), *self._constant_errors(), *self._reuse_errors()]:
+                raise TypeError(".\n".join(errors))
         except TypeError as error:
             raise SchemaDiffers(f"{title}: {error}") from None
         warnings = [
             f"the default of {full_name(*field)} seems to differ at each start, and the existing data keep its first value. "
             "If you have corrected it, give the field another name"
             for field in self._changed_defaults()
-            if _differs_at_each_start(self._default_of(field))
+            if self._varies(field)
         ]
-        reasons = ".\n".join([*self._name_errors(), *self._default_errors()])
-        if reasons and not only_warns:
-            raise SchemaDiffers(f"{title}: {reasons}")
-        if reasons and self._known.restored_from:
+        if reasons and is_restored:
             warnings.append(
                 f"a restored cluster takes this schema, but a deployment would refuse it. {title}: {reasons}"
             )
@@ -167,21 +165,17 @@ class _MachineCheck:
             warnings.append(f"a lone node takes this schema, but a cluster would refuse it. {title}: {reasons}")
         return warnings
 
-    def _title_of(self, name: str) -> str:
-        return title_of(self._kind, self._known.machines, self.machine, name)
-
-    # -- types
-
     def names_in_the_way(self) -> list[str]:
-        names = set()
-        for class_name, name in self._changes.incompatible_parts():
-            names |= {full_name(class_name, name)} & droppable(self._union)
+        names = self._replaced_names()[0] | {name for name, _ in self._changed_constants()}
+        incompatible = [(class_name, name, name) for class_name, name in self._changes.incompatible_parts()]
+        for class_name, old, new in [*incompatible, *self._renamed_fields()]:
+            names |= {full_name(class_name, old)} & droppable(self._union)
             if class_name == ROOT:
                 continue
             # No row would have a value for a field without a default, so the rows must go, too.
-            if self._union[class_name].sort == TYPED_DICT or not self._own[class_name].parts[name].default:
+            if self._union[class_name].sort == TYPED_DICT or not self._own[class_name].parts[new].default:
                 names |= holders_of(self._union, class_name)
-        return [self._title_of(name) for name in sorted(names)]
+        return [title_of(self._kind, self._known.machines, self.machine, name) for name in sorted(names)]
 
     # -- names
 
@@ -193,24 +187,76 @@ class _MachineCheck:
         except TypeError as error:
             yield str(error)
 
+    def _renamed_fields(self) -> list[tuple[str, str, str]]:
+        """Returns a class, a name that it has lost without retiring it, and a name of the same type that no release has had."""
+        # Without members, a drop has made the cluster forget the previous schema.
+        if self._majority is None or self._variants or not (self._known.members or self._known.restored_from):
+            return []
+        lost, added = state_names(self._majority) - state_names(self._own), self._added_names()
+        return [
+            (class_name, old_name, new_name)
+            for class_name, own in self._own.items()
+            for old_name, old in self._majority.get(class_name, own).parts.items()
+            if full_name(class_name, old_name) in lost and old_name not in own.retired
+            for new_name, new in own.parts.items()
+            if full_name(class_name, new_name) in added and (old.sort, old.type) == (new.sort, new.type)
+        ]
+
+    def _added_names(self) -> set[str]:
+        return state_names(self._own) - droppable(self._union)
+
+    def _replaced_names(self) -> tuple[set[str], set[str]]:
+        """Returns the names that the first schema after a restore hides, and those that it adds, if it does both."""
+        if not self._known.restored_from or self._majority is None or self._variants:
+            return set(), set()
+        hidden, added = state_names(self._majority) - state_names(self._own), self._added_names()
+        return (hidden, added) if hidden and added else (set(), set())
+
+    def _skipped_release(self) -> Iterator[str]:
+        hidden, added = self._replaced_names()
+        if hidden:
+            yield (
+                f"it does not show {listed(sorted(hidden))}, and the restored data have no values for {listed(sorted(added))}. "
+                "First start the release of the backup, or one that has both sets of names. Repeat each loop that has moved "
+                "the data, and then deploy this release. For a mere rename, use @paxos.stored_as"
+            )
+
+    def _reuse_errors(self) -> Iterator[str]:
+        """A lone node is exempt, because a drop is its way to change a type, and to empty a table."""
+        reused = self._added_names() & self._dropped if len(self._known.members) > 1 else ()
+        for class_name, own in self._own.items():
+            for name in [each for each in own.parts if full_name(class_name, each) in reused and each != EXTRA]:
+                yield (
+                    f"{full_name(class_name, name)} was dropped, and the restore of an older backup would show its old values. "
+                    f"Use another name: write {self._changes.new_stored_name(class_name, name, self._dropped)} above the class"
+                )
+
     # -- defaults
 
-    def _default_errors(self) -> Iterator[str]:
-        if not (fields := self.corrected_defaults()):
-            return
-        for field in fields:
-            yield self._changes.explain_withdrawn_default(*field)
-        if self._variants:
-            yield "If that default differs at each start, such as a random text or date.today(), also replace it by a constant"
-        titles = [self._title_of(full_name(*field)) for field in fields]
-        yield (
-            "Or DELETE the values of that release: start all nodes with the release before it, and run "
-            f"`paxos admin drop-data {shlex.join(titles)}`, which counts them and asks"
-        )
+    def _changed_constants(self) -> Iterator[tuple[str, StoredPart]]:
+        """Yields the attributes that have another literal, although no method assigns them. A rollback changes none."""
+        earlier = [names[ROOT].parts for names in (self._union, self._majority, *self._variants) if names]
+        for name, part in self._own[ROOT].parts.items():
+            defaults = {parts[name].default for parts in earlier if name in parts} - {""}
+            is_changed = defaults and part.default not in defaults
+            if is_changed and has_literal(self._owner, part.name) and not is_assigned(self._owner, part.name):
+                yield name, part
 
-    def corrected_defaults(self) -> list[_Field]:
-        """Returns the fields whose default seems to correct that of a withdrawn release. The old rows would ignore it."""
-        return [field for field in self._changed_defaults() if not _differs_at_each_start(self._default_of(field))]
+    def _constant_errors(self) -> Iterator[str]:
+        for name, part in self._changed_constants():
+            yield (
+                f"{self._owner.__name__}.{part.name} is stored, so the existing groups would keep their value, and ignore the "
+                f'new one. For a constant, annotate it as ClassVar, and write @paxos.retired("{name}") above the class. For the '
+                "first value of new groups, assign it in __init__"
+            )
+
+    def _default_errors(self) -> Iterator[str]:
+        """Refuses a default that seems to correct that of a withdrawn release. The old rows would ignore it."""
+        fields = [field for field in self._changed_defaults() if not self._varies(field)]
+        for field in fields:
+            yield self._changes.explain_withdrawn_default(*field, self._dropped)
+        if fields and self._variants:
+            yield "If that default differs at each start, such as a random text or date.today(), also replace it by a constant"
 
     def _changed_defaults(self) -> Iterator[_Field]:
         """Yields the fields that are new to the majority, but for which the older rows would show another default."""
@@ -229,26 +275,11 @@ class _MachineCheck:
         if (running := self._majority.get(class_name)) is None:
             return True
         # A decorator that has outlived the drop of its name says nothing about the next use of that name.
-        dropped = {each.name for each in self._known.drops if each.machine == self.machine}
-        is_retired = name in running.retired and full_name(class_name, name) not in dropped
+        is_retired = name in running.retired and full_name(class_name, name) not in self._dropped
         return not (is_retired or name in running.parts)
 
-    def _default_of(self, field: _Field) -> object:
-        class_name, name = field
-        cls = self._owner if class_name == ROOT else rules_of(self._owner).rows.by_name[class_name]
-        make = describe(cls).defaults.get(self._own[class_name].parts[name].name)
-        return None if make is None else make()
-
-
-def _differs_at_each_start(default: object, levels: int = 4) -> bool:
-    """Whether a default has a time with a fraction of a second, or a generated UUID. Any other value may be a correction."""
-    if isinstance(default, datetime.datetime | datetime.time):
-        return default.microsecond not in (0, datetime.time.max.microsecond)
-    if isinstance(default, float):
-        return _EARLIEST_CLOCK_SECONDS < default < math.inf and not default.is_integer()
-    if isinstance(default, uuid.UUID):
-        return default.version is not None
-    return levels > 0 and any(_differs_at_each_start(part, levels - 1) for _, part in parts_of(default))
+    def _varies(self, field: _Field) -> bool:
+        return differs_at_each_start(default_of(*field_in_code(self._owner, *field)))
 
 
 def _without_dropped_names(names: Names, union: Names) -> Names:

@@ -27,12 +27,22 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from paxos.errors import listed
-from paxos.group.system.recorded_schemas import KEPT_SCHEMAS, RecordedSchemas, are_variants
+from paxos.group.system.recorded_schemas import KEPT_SCHEMAS, RecordedSchema, RecordedSchemas, are_variants
 from paxos.group.system.records import SchemasSeen
-from paxos.typed.codec.annotations import ITEMS
-from paxos.typed.codec.sentinels import SENTINEL_MEMBER
-from paxos.typed.tables.dropping import full_name
-from paxos.typed.tables.names import ENUM, Names, bound_by, decode_names, fields_in, without_defaults
+from paxos.typed.releases.defaults import differs_at_each_start, has_literal
+from paxos.typed.tables.changes import Changes
+from paxos.typed.tables.dropping import full_name, state_names
+from paxos.typed.tables.lacked_fields import default_of
+from paxos.typed.tables.names import (
+    ENUM,
+    Names,
+    bound_by,
+    decode_names,
+    field_in_code,
+    fields_in,
+    names_of,
+    without_defaults,
+)
 from paxos.typed.tables.stored import StoredState
 from paxos.typed.tables.view import Recorded
 
@@ -118,6 +128,26 @@ class Candidate(NamedTuple):
             )
         return Verdict()
 
+    def refused_default(self, states: Mapping[int, StoredState], owners: Mapping[int, type]) -> str:
+        """Says whether the rows would show the default of a release that has never led the group, and not this schema's.
+
+        The recorded schemas miss that if the refused release has reached most members, as after a stop of all nodes.
+        """
+        refused = [each for checksum in self.seen.unchecked for each in self.known.variants(checksum)]
+        running = [each for checksum in self.seen.leaders for each in self.known.variants(checksum)]
+        if not (refused and running and self.needs_fitting_rows()):
+            return ""
+        for id_, owner in owners.items():
+            stored = Recorded.decode(states[id_].recorded).names
+            own = fields_in(bound_by(stored, names_of(owner)))
+            tried, led = _defaults_in(refused, stored, id_), dict(_defaults_in(running, stored, id_))
+            for field, first in fields_in(stored).items():
+                is_refused = first.may_lack and first.default and (field, first.default) in tried and field not in led
+                if is_refused and own.get(field, first).default != first.default and not _may_vary(owner, field):
+                    dropped = [each.name for each in self.known.drops]
+                    return Changes(stored, owner).explain_withdrawn_default(*field, dropped)
+        return ""
+
     def history_warnings(self, states: Mapping[int, StoredState], description: str) -> Iterator[str]:
         """Yields the signs that the group has had other releases than the schema expects, such as a skipped release.
 
@@ -136,6 +166,16 @@ class Candidate(NamedTuple):
             yield from _other_defaults(stored, shown, own, decode_names(self.known.union or description)[id_])
 
 
+def _defaults_in(schemas: list[RecordedSchema], stored: Names, machine: int) -> set[tuple[tuple[str, str], str]]:
+    names = [bound_by(stored, decode_names(each.description)[machine]) for each in schemas]
+    return {(field, part.default) for each in names for field, part in fields_in(each).items()}
+
+
+def _may_vary(owner: type, field: tuple[str, str]) -> bool:
+    in_code = field_in_code(owner, *field)
+    return has_literal(*in_code) is False or differs_at_each_start(default_of(*in_code))
+
+
 @functools.lru_cache(maxsize=64)
 def _stored_types(description: str, union: str) -> list[Names]:
     """Returns what decides whether a row fits. That includes the enums of the calls, whose members may be where Any stands."""
@@ -151,19 +191,13 @@ def _stored_types(description: str, union: str) -> list[Names]:
     return found
 
 
-def _stored_names(names: Names) -> set[str]:
-    """Returns the attributes, tables and fields of a state, such as ``orders`` and ``Order.price``."""
-    parts = [(class_name, name) for class_name, each in names.items() if each.in_state for name in each.parts]
-    return {full_name(class_name, name) for class_name, name in parts if name not in (ITEMS, SENTINEL_MEMBER)}
-
-
 def _skipped_backfill(stored: Names, shown: Names, own: Names) -> Iterator[str]:
     """Warns if the schema both removes names and adds names. A skipped release may have copied the data between them.
 
     ``stored`` has all names that the group has recorded, ``shown`` those of the running schema, and ``own`` those of this schema.
     """
-    hidden = _stored_names(shown) - _stored_names(own)
-    unfilled = _stored_names(own) - _stored_names(stored)
+    hidden = state_names(shown) - state_names(own)
+    unfilled = state_names(own) - state_names(stored)
     if hidden and unfilled:
         yield (
             f"the schema does not show {listed(sorted(hidden))}, and no command has filled {listed(sorted(unfilled))} "

@@ -23,7 +23,7 @@ that is safe. narrowing.py checks such values when they are read.
 """
 
 import itertools
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import NamedTuple
 
 from paxos.errors import listed
@@ -199,24 +199,27 @@ class Changes:
         # A union of releases may have both names already. Then only equal fields suggest a rename.
         return new_name not in self._old or old.parts.keys() == new.parts.keys()
 
-    def explain_withdrawn_default(self, class_name: str, name: str) -> str:
-        """Returns the error for a field to which a *withdrawn* release, one that was rolled back, has given another default.
+    def explain_withdrawn_default(self, class_name: str, name: str, dropped: Collection[str]) -> str:
+        """Explains a field to which a *withdrawn* release, which was taken back or refused, has given another default.
 
         Rows that lack a field show the first default that was ever recorded for it. So the error offers an unused stored name.
         """
-        old, new = self._old[class_name], self._new[class_name]
-        title = self._titles[class_name]
-        in_code = new.parts[name].name
-        taken = {*old.parts, *new.parts, *new.retired}
-        unused = next(f"{name}_{number}" for number in itertools.count(2) if f"{name}_{number}" not in taken)
-        first = old.parts[name].default
+        first, in_code = self._old[class_name].parts[name].default, self._new[class_name].parts[name].name
         # A text that begins with "<" may be only a checksum of the default.
         default = "another default" if first.startswith("<") else f"the default {first}"
         return (
-            f"a withdrawn release has given {title}.{in_code} {default}, and the existing data "
-            f'would keep that value. Use another name: write @paxos.stored_as({in_code}="{unused}") and '
+            f"a withdrawn release has given {self._titles[class_name]}.{in_code} {default}, and the "
+            f"existing data would keep that value. Use another name: write {self.new_stored_name(class_name, name, dropped)} and "
             f'@paxos.retired("{name}") above the class'
         )
+
+    def new_stored_name(self, class_name: str, name: str, dropped: Collection[str]) -> str:
+        """Returns the decorator that gives a part a stored name which no release has had."""
+        new = self._new[class_name]
+        taken = {*self._old.get(class_name, new).parts, *new.parts, *new.retired}
+        taken |= {each.rpartition(".")[2] for each in dropped}
+        unused = next(f"{name}_{number}" for number in itertools.count(2) if f"{name}_{number}" not in taken)
+        return f'@paxos.stored_as({new.parts[name].name}="{unused}")'
 
 
 # -- the errors of one class

@@ -53,6 +53,11 @@ def droppable(names: Names) -> set[str]:
     return found
 
 
+def state_names(names: Names) -> set[str]:
+    """Like :func:`droppable`, without the classes that only calls and events have."""
+    return droppable({name: each for name, each in names.items() if each.in_state})
+
+
 def holders_of(names: Names, class_name: str) -> set[str]:
     """Returns the attributes and tables whose annotations lead to a class."""
     found, classes = set(), [class_name]

@@ -176,6 +176,13 @@ def names_of(owner: type) -> Names:
     return dict(sorted(names.items()))
 
 
+def field_in_code(owner: type, class_name: str, name: str) -> tuple[type, str]:
+    """Returns the class and the name in the code, for the stored names of a field or an attribute."""
+    stored = rules_of(owner).stored
+    classes = {type_name(cls): cls for cls in (*stored.classes, *stored.fields)} | {ROOT: owner}
+    return classes[class_name], names_of(owner)[class_name].parts[name].name
+
+
 def _by_stored_name(owner: type, cls: type, parts: Iterator[StoredPart]) -> dict[str, StoredPart]:
     """Returns the parts by their stored names. It expands the type aliases, because another release may lack them."""
     declared, allowed = rules_of(owner).stored.aliases, shapes_of(owner).aliases

@@ -11,12 +11,12 @@ from collections.abc import Callable, Iterator
 
 from paxos.typed._calls import CallPlan
 from paxos.typed.codec.annotations import ITEMS
-from paxos.typed.codec.classes import EXTRA, type_name
+from paxos.typed.codec.caching import cached
+from paxos.typed.codec.classes import EXTRA
 from paxos.typed.codec.containers import DICTS
-from paxos.typed.declarations import rules_of
 from paxos.typed.methods import CALLER_MARK
 from paxos.typed.tables.lacked_fields import Omitted, default_of, parts_in
-from paxos.typed.tables.names import ATTRIBUTE, FIELD, ROOT, Names, decode_names, names_of
+from paxos.typed.tables.names import ATTRIBUTE, FIELD, Names, decode_names, field_in_code, names_of
 
 #: By the name of a caller's schema: a function that takes a call's plan and arguments, and yields the fields that it omits.
 OldCallers = dict[str, Callable[[CallPlan, list[object]], Iterator[Omitted]]]
@@ -33,14 +33,11 @@ def caller_name(names: Names) -> str:
     return f"{CALLER_MARK}{zlib.crc32(text.encode()):08x}"
 
 
-@functools.lru_cache(maxsize=1024)
+@cached
 def old_caller(owner: type, machine: int, description: str) -> OldCallers:
     """Returns the entry for the callers with a recorded schema. It is empty if their classes have all fields of ``owner``."""
-    theirs, own, stored = decode_names(description).get(machine, {}), names_of(owner), rules_of(owner).stored
-    classes = {type_name(cls): cls for cls in (*stored.classes, *stored.fields)} | {ROOT: owner}
-    lacked = [
-        (classes[cls], own[cls].parts[name].name) for cls, name in _fields(own) - _fields(theirs) if cls in theirs
-    ]
+    theirs = decode_names(description).get(machine, {})
+    lacked = [field_in_code(owner, *each) for each in _fields(names_of(owner)) - _fields(theirs) if each[0] in theirs]
     return {caller_name(theirs): functools.partial(_omitted, lacked)} if lacked else {}
 
 

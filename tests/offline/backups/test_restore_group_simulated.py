@@ -86,8 +86,8 @@ class World(SimCluster):
 
 
 @pytest.fixture
-def world() -> Iterator[World]:
-    with World() as made:
+def world(request: pytest.FixtureRequest) -> Iterator[World]:
+    with World(nodes=getattr(request, "param", 3)) as made:
         yield made
 
 
@@ -276,7 +276,7 @@ def test_an_interrupt_drops_the_group(world: World, step: str) -> None:
 
 
 async def roll_in(world: World, code: Any) -> None:
-    for node in (1, 2, 3):
+    for node in range(1, len(world.nodes) + 1):
         await (await world.deploy(node, kinds={"bank": code, "interest": Interest})).wait_ready(30)
 
 
@@ -458,6 +458,11 @@ class Revived(Notes):
     total: int = 0
 
 
+#: Only a lone node takes a dropped name again.
+lone = pytest.mark.parametrize("world", [1], indirect=True)
+
+
+@lone
 def test_a_restore_warns_of_a_name_that_was_dropped_since_and_is_in_use_again(world: World) -> None:
     async def warns(source: GroupSource, code: type) -> bool:
         restored = await world.restore(source, code)
@@ -483,6 +488,7 @@ def test_a_restore_warns_of_a_name_that_was_dropped_since_and_is_in_use_again(wo
     world.run(main())
 
 
+@lone
 def test_a_rehearsal_counts_a_drop_that_the_group_still_owes_but_a_restore_does_not(world: World) -> None:
     async def main() -> None:
         source, admin = await world.source(), lambda: world.node(1).admin

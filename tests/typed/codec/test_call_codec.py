@@ -201,7 +201,7 @@ LIMITS: dict[str, tuple[Any, Any, str]] = {
 def test_callers_and_nodes_have_the_same_limits_but_rows_have_none(name: str) -> None:
     (good, bad, why), box = LIMITS[name], Box()
     assert paxos.Command.decode(Box, Box.put(good).data).arguments == {"value": good}
-    assert Box.put(good).data == b"put(value)" + unchecked(good)
+    assert Box.put(good).data == Box.put(0).data[:-1] + unchecked(good)
     for make in Box.put, Box.has:
         with pytest.raises(paxos.InvalidValue, match=f"the argument value.*({why})"):
             make([bad])

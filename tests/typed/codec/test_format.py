@@ -127,7 +127,11 @@ def test_values(value: object, data: bytes) -> None:
     assert method.codec.logged.encode_result(value) == data
     assert difference(value, method.result(data)) is None
     if type(value) not in (dict, partial) and value != [SHARED, SHARED]:  # a new call has no classes and no references
-        assert Shop.put(value).data == b"put(value)" + data
+        assert Shop.put(value).data == PUT + data
+
+
+#: The head of a call, and the value for the name of the caller's schema.
+PUT = Shop.put(0).data[:-1]
 
 
 def outcome(data: bytes) -> bytes:
@@ -138,12 +142,13 @@ def outcome(data: bytes) -> bytes:
 def test_short_results_have_the_bytes_of_arguments() -> None:
     for value in (None, False, True, *range(-2, 260), 2**32, 2**64, -(2**64), 1.0):
         call = Shop.put(value)
-        assert b"put(value)" + outcome(call.data) == call.data
+        assert PUT + outcome(call.data) == call.data
         assert repr(call.method.result(outcome(call.data))) == repr(value)
 
 
 def test_calls_and_outcomes() -> None:
-    assert Shop.put(times=1, value=5).data == b"put(value,times)\x05\x91\x01\x01"
+    assert Shop.put(times=1, value=5).data == PUT.replace(b"value", b"value,times") + b"\x05\x91\x01\x01"
+    assert re.fullmatch(rb"put\(__[0-9a-f]{8},value\)\x91\x01\x80", PUT)
     assert outcome(b"put(value)\x05") == b"\x05"
     assert outcome(b"put(value)\x89\x01\x89\x00") == b"\x89\x01\x89\x00"
     assert outcome(b"get()").startswith(b"\xc1r" + b"does not fit the leader's class")

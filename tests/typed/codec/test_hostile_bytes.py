@@ -388,7 +388,8 @@ def test_mutated_bytes_raise_only_the_documented_errors(examples: int) -> None:
 
 def test_refused_bytes_leave_no_memory_behind() -> None:
     method = Target.put(None).method
-    valid = Target.put([(Key(1.5), [], "text"), {Key(2): Text("a")}, OrderedDict(a=bytearray(3))] * 2).data[10:]
+    valid = Target.put([(Key(1.5), [], "text"), {Key(2): Text("a")}, OrderedDict(a=bytearray(3))] * 2).data
+    valid = valid.removeprefix(Target.put(0).data[:-1])
     inputs = [valid[:end] for end in range(len(valid))]
 
     def refuse_all() -> int:

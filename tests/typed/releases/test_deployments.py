@@ -438,7 +438,7 @@ def post(path: Path, code: Any, kind: str, *fields: object) -> Any:
 def test_a_developer_renames_a_draft_and_changes_the_branch(
     release: Release, tmp_path: Path, kind: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    main, words, length = (release(0, DRAFT.format(field=each)) for each in ("", "words: int = 0", "length: int = 0"))
+    main, words, length = (release(0, DRAFT.format(field=each)) for each in ("", "words: int = 0", "length: float = 0"))
     assert post(tmp_path, main, kind) == "[[]]"
     assert post(tmp_path, words, kind, 7) == "[[0], [7]]"
     assert "would refuse" not in caplog.text
@@ -451,7 +451,7 @@ def test_a_developer_renames_a_draft_and_changes_the_branch(
 def test_a_drop_brings_no_warning_about_an_earlier_draft(
     release: Release, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    for field in "words: int = 0", "length: int = 0":
+    for field in "words: int = 0", "length: float = 0":
         post(tmp_path, release(0, DRAFT.format(field=field)), "", 7)
     printed(0, "admin", "drop-data", "Bank.Article.length", "--path", tmp_path / "node", "--yes")
     caplog.clear()
@@ -460,7 +460,7 @@ def test_a_drop_brings_no_warning_about_an_earlier_draft(
 
 
 def test_a_developer_may_delete_the_rows_that_refuse_a_draft(release: Release, tmp_path: Path) -> None:
-    old, new = (release(0, DRAFT.format(field=each)) for each in ("words: int", "length: int"))
+    old, new = (release(0, DRAFT.format(field=each)) for each in ("words: int", "length: float"))
     post(tmp_path, old, "", 7)
     with pytest.raises(paxos.SchemaDiffers, match="paxos admin drop-data TABLE --path DATA_DIRECTORY"):
         post(tmp_path, new, "", 8)

@@ -1,14 +1,15 @@
 """Generated histories of releases in a cluster, against a model of the pages (rules 84, 85, 89 and 90).
 
 They have canaries, rollbacks, drops, restored groups and old callers. Each deployment is rehearsed first.
+``PAXOS_HISTORIES`` has the first seeds of the nightly test, which plays 100 histories from each.
 """
 
 import copy
 import functools
+import os
 import random
-import re
 from collections import Counter
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -48,6 +49,12 @@ class M(paxos.Replicated):
         for name in {names}:
             setattr(self.rows[key], name, getattr(form, name))
     @paxos.command
+    def update_by_name(self, key: int, {parameters}) -> None:
+        self.update(key, Form(**{{name: value for name, value in locals().items() if name in {names}}}))
+    @paxos.command
+    def update_by_dict(self, key: int, form: dict[str, int]) -> None:
+        self.update(key, Form(**form))
+    @paxos.command
     def other_{command}(self) -> None: ...
     @paxos.query
     def get(self, key: int) -> dict[str, Any]:
@@ -79,12 +86,14 @@ class Release:
 @functools.cache
 def code_of(release: Release) -> dict[str, Any]:
     fields = [f"{name}: int" + ("" if default is None else f" = {default}") for name, default in release.fields]
+    optional = [f"{name}: int = {default or 0}" for name, default in release.fields]
     text = SOURCE.format(
         retired=f"@paxos.retired(*{sorted(release.retired)})" if release.retired else "",
         phone="str" if release.is_narrow else "str | None",
         stored_phone="phone or ''" if release.is_narrow else "phone",
         fields="; ".join(fields),
-        form="; ".join(f"{name}: int = {default or 0}" for name, default in release.fields),
+        form="; ".join(optional),
+        parameters=", ".join(optional),
         names=[*release.defaults],
         command=release.command,
     )
@@ -129,6 +138,7 @@ OPENINGS: tuple[tuple[Release | str, ...], ...] = (
     (Release((("a", None), ("b", 0), ("c", 0))), Release((("a", None), ("c", 0)), retired=frozenset("b"))),
     (NARROW, replace(FIRST, command=1), "write", NARROW, replace(NARROW, command=1)),
     (WITH_B, "restore", replace(FIRST, retired=frozenset("b")), "drop", WITH_B, "restore"),
+    ("spoil", Release((("a", None), ("b", 1)), is_narrow=True), replace(FIRST, retired=frozenset("b")), WITH_B),
 )
 
 
@@ -139,7 +149,7 @@ class History(SimCluster):
         self.running, self.tried, self.recorded = FIRST, [FIRST], [FIRST]
         self.kind, self.dropped = GroupModel(names={"a"}), list[str]()
         self.groups = {"": GroupModel(names={"a"})}
-        self.backups: list[tuple[GroupSource, GroupModel, Release, int]] = []
+        self.backups: list[tuple[GroupSource, GroupModel, Release]] = []
 
     def at(self, node: int, group: str) -> Any:
         return self.node(node).group(group) if group else self.node(node)
@@ -165,7 +175,16 @@ class History(SimCluster):
             is_known = name in old.defaults or name in old.retired - {*self.dropped}
             if not is_known and default not in (self.kind.first_defaults.get(name, default), *accepted):
                 return "withdrawn release"
-        return ""
+        return "was dropped" if new.defaults.keys() & {*self.dropped} else ""
+
+    def default_refuses(self, new: Release, running: Release, group: GroupModel) -> bool:
+        """Whether the rows would show the default of a release that the group has refused."""
+        is_rollback = self.number(new) <= self.number(running) and new.shape not in group.unchecked
+        if is_rollback or new.types == running.types or not self.number(running):
+            return False
+        refused = {each for release in self.recorded if release.shape in group.unchecked for each in release.fields}
+        names = (new.defaults.keys() - running.defaults.keys()) & group.first_defaults.keys()
+        return any((name, group.first_defaults[name]) in refused - {*new.fields} for name in names)
 
     def rows_refuse(self, new: Release, running: Release, group: GroupModel) -> bool:
         if group.fits(new) or new.shape == running.shape:
@@ -179,7 +198,7 @@ class History(SimCluster):
         return new.shape in group.unchecked
 
     def edited(self, release: Release) -> Release:
-        fields, name = release.defaults, self.dice.choice("abc")
+        fields, name = release.defaults, self.dice.choice("abcd")
         match self.dice.randrange(10):
             case 0 | 1 | 2:
                 fields[name] = self.dice.choice([0, 0, 1, 1, None])
@@ -222,6 +241,9 @@ class History(SimCluster):
             await self.roll(release, 3)
         except paxos.SchemaDiffers as error:
             refusal = str(error)
+        for name in self.groups if "stored data refuse" in refusal else ():  # the other groups go on to their verdicts
+            with suppress(paxos.SchemaDiffers):
+                await self.at(3, name).wait_ready(60)
         await self.sleep(2)
         problems = [each.problem for each in reports if each.problem]
         assert any(each in refusal for each in problems) if refusal else not problems
@@ -243,9 +265,13 @@ class History(SimCluster):
         self.tried.append(new)
         if not (expected := self.schema_refusal(new)):
             self.recorded.append(new)
-            for each in self.kind, *self.groups.values():
-                each.record(new)
+            self.kind.record(new)
             for each in self.groups.values():
+                if self.default_refuses(new, self.running, each):
+                    self.hits["refused defaults"] += 1
+                    expected = "stored data refuse"
+                    continue
+                each.record(new)
                 if self.rows_refuse(new, self.running, each):
                     each.unchecked.add(new.shape)
                     expected = "stored data refuse"
@@ -286,10 +312,10 @@ class History(SimCluster):
     async def restore(self) -> None:
         """Makes a backup, and restores any one as a group."""
         source = self.stack.enter_context(await self.checkpoint(""))
-        self.backups.append((source, copy.deepcopy(self.groups[""]), self.running, len(self.dropped)))
-        source, saved, then, earlier_drops = self.dice.choice(self.backups)
+        self.backups.append((source, copy.deepcopy(self.groups[""]), self.running))
+        source, saved, then = self.dice.choice(self.backups)
         (model := copy.deepcopy(saved)).record(self.running)
-        is_taken = not self.rows_refuse(self.running, then, model)
+        is_taken = not (self.rows_refuse(self.running, then, model) or self.default_refuses(self.running, then, saved))
         name = f"g{len(self.groups)}"
         async with await self.connect(1) as client:
             restoring = GroupRestore(functools.partial(call, client), source, name).run(code_of(self.running)["M"])
@@ -300,9 +326,7 @@ class History(SimCluster):
             warning = (await restoring).warning or ""
         self.groups[name] = model
         model.unchecked.discard(self.running.shape)
-        revived = saved.names & self.running.defaults.keys() & {*self.dropped[earlier_drops:]}
-        assert {*re.findall(r"Row\.(\w) was dropped", warning)} == revived
-        self.hits["revived names"] += len(revived)
+        assert "was dropped" not in warning
         assert ("would not fit" not in warning) == model.fits(self.running)
         for each in self.running.defaults.keys() - then.defaults.keys():
             usual = self.running.defaults[each], self.kind.first_defaults.get(each)
@@ -315,17 +339,24 @@ class History(SimCluster):
             command = code_of(FIRST)["M"].add(key, phone, self.dice.randrange(3))
             model.rows[key] = await self.at(1, name).execute(command, timeout=30)
 
+    async def spoil(self) -> None:
+        """Stores a row that refuses each narrow release, under a key that no other step uses."""
+        self.groups[""].rows[9] = await self.node(1).execute(code_of(FIRST)["M"].add(9, None, 0), timeout=30)
+
     async def call_as_old_caller(self) -> None:
         caller, (name, model) = self.dice.choice(self.tried), self.dice.choice([*self.groups.items()])
         key = self.dice.choice([*model.rows])
         if not caller.defaults.keys() <= self.running.defaults.keys() or not (row := model.shown(key, self.running)):
             return
         given, code = dict.fromkeys(caller.defaults, 2), code_of(caller)
-        update = self.at(2, name).execute(code["M"].update(key, code["Form"](**given)))
+        calls = [code["M"].update(key, code["Form"](**given))]
+        if caller in self.recorded:
+            calls += code["M"].update_by_name(key, **given), code["M"].update_by_dict(key, given)
+        update = self.at(2, name).execute(command := self.dice.choice(calls))
         if any(row[each] != (default or 0) for each, default in self.running.fields if each not in given):
             with pytest.raises(paxos.VersionRefused, match="would lose a value"):
                 await update
-            self.hits["old callers refused"] += 1
+            self.hits[f"{command.name} refused"] += 1
         else:
             await update
             model.rows[key] |= row | given
@@ -371,10 +402,11 @@ def test_a_history_changes_no_value_silently(seed: int, caplog: pytest.LogCaptur
     play(range(seed, seed + 1), caplog)
 
 
-@pytest.mark.parametrize("first", nightly(200, 300))
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("first", nightly(*map(int, os.environ.get("PAXOS_HISTORIES", "200 300").split())))
 def test_many_histories_reach_each_verdict(first: int, caplog: pytest.LogCaptureFixture) -> None:
     assert play(range(first, first + 100), caplog).keys() == {
         "accepted", "lacks the stored name", "again, so that", "has no default there", "withdrawn release",
-        "stored data refuse", "warnings", "drops", "restores", "old callers refused", "same types", "refused again",
-        "revived names",
+        "stored data refuse", "warnings", "drops", "restores", "same types", "refused again", "refused defaults",
+        "was dropped", "update refused", "update_by_name refused", "update_by_dict refused",
     }  # fmt: skip

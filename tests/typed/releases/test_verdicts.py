@@ -12,14 +12,13 @@ import pytest
 import paxos
 from commands import printed
 from nodes import DEADLINE, book
-from paxos.group.system.recorded_schemas import KEPT_SCHEMAS, KEPT_VARIANTS, RecordedSchemas, are_variants
-from paxos.group.system.records import AddSchema
+from paxos.group.system.recorded_schemas import KEPT_SCHEMAS, KEPT_VARIANTS, are_variants
 from paxos.logger import logger
 from paxos.offline import restore
 from paxos.offline.rehearsal import Rehearsal, rehearse
 from paxos.testing import SimCluster
-from paxos.typed.releases.data_drops import DataDrops
 from paxos.typed.releases.schema import Schema
+from recorded_kinds import Kind, decorators_in
 from simulation.brought_back import newest_checkpoint
 from tests.support.releases import roll
 from tests.support.two_releases import module
@@ -51,40 +50,6 @@ def release(field: str = "", above: str = "", *, body: str = "", decorator: str 
 
 
 PLAIN = release()
-
-
-class Kind:
-    """The table of a kind with three members, without a cluster."""
-
-    def __init__(self, *releases: Any) -> None:
-        self.known = RecordedSchemas()
-        for code in releases:
-            self.start(code, 1, 2, 3)
-
-    def start(self, code: Any, *nodes: int) -> None:
-        own = Schema({0: code})
-        if not self.known.number(own.checksum):
-            self.warnings = own.validate("", self.known)
-            union = own.union_with(self.known)
-            record = AddSchema("", 0, 0, nodes[0], [1, 2, 3], (0,), own.checksum, own.description, union)
-            self.known = self.known.with_schema(record)
-        for node in nodes:
-            self.known = self.known.with_member(node, own.checksum)
-
-    def refusal(self, code: Any) -> str:
-        with pytest.raises(paxos.SchemaDiffers) as raised:
-            self.start(code, 1)
-        return str(raised.value)
-
-    def only_warns_elsewhere(self, code: Any) -> None:
-        refusal, own = self.refusal(code), Schema({0: code})
-        (alone,), (restored,) = own.validate("", self.known, lone=True), own.validate("", self.known.after_restore())
-        assert alone == f"a lone node takes this schema, but a cluster would refuse it. {refusal}"
-        assert restored == f"a restored cluster takes this schema, but a deployment would refuse it. {refusal}"
-
-
-def decorators_in(text: str) -> str:
-    return "\n".join(re.findall(r"@paxos\.\w+\(.*?\)", text))
 
 
 def simulate(first: Any, story: Callable[[SimCluster], Awaitable[None]], **options: Any) -> None:
@@ -135,7 +100,6 @@ def test_a_corrected_default_needs_another_name(wrong: str, right: str, is_taken
         kind.start(PLAIN, 1)
     kind.only_warns_elsewhere(release(f"x: {right}"))
     refusal = kind.refusal(release(f"x: {right}"))
-    assert refusal.index("stored_as") < refusal.index("drop-data Row.x`")
     kind.start(release(f"x: {right}", decorators_in(refusal)), 1, 2, 3)
 
 
@@ -176,8 +140,7 @@ def test_a_default_that_no_older_row_shows_may_be_corrected(make: Any) -> None:
         kind.start(make(value), 1)
 
 
-@pytest.mark.parametrize("advice", ["stored_as", "drop-data"])
-def test_both_ways_out_give_the_old_rows_the_corrected_default(advice: str) -> None:
+def test_another_name_gives_the_old_rows_the_corrected_default() -> None:
     async def story(cluster: SimCluster) -> None:
         await cluster.execute(PLAIN.do("self.rows[0] = Row('old')"))
         await roll(cluster, release("x: int = 1; y: int = 1"), nodes=[3])
@@ -185,28 +148,10 @@ def test_both_ways_out_give_the_old_rows_the_corrected_default(advice: str) -> N
         report = await rehearsed(cluster, corrected := release("x: int = 2"))
         with pytest.raises(paxos.SchemaDiffers) as raised:
             await cluster.deploy(3, corrected)
-        assert (str(raised.value), report.values_to_drop) == (
-            f"{report.problem}. The drop would delete 2 stored values",
-            2,
-        )
-        if advice == "stored_as":
-            corrected = release("x: int = 2", decorators_in(str(raised.value)))
-        else:
-            await roll(cluster, PLAIN, nodes=[3])
-            named, _ = await cluster.node(1).admin.unused_data()
-            assert (named.name, named.values) == ("Row.x", 2)
-            await cluster.node(1).admin.drop_data([named])
+        assert str(raised.value) == report.problem
+        corrected = release("x: int = 2", decorators_in(str(raised.value)))
         await roll(cluster, corrected, nodes=[3, 2, 1])
         assert await cluster.node(1).read(PLAIN.ask("[each.x for each in self.rows.values()]")) == [2, 2, 2]
-
-    simulate(PLAIN, story)
-
-
-def test_a_refusal_does_not_wait_long_for_its_count() -> None:
-    async def story(cluster: SimCluster) -> None:
-        await roll(cluster, release("x: int = 1"), nodes=[3])
-        with mock.patch.object(DataDrops, "answer"), pytest.raises(paxos.SchemaDiffers, match=r"counts them and asks$"):
-            await cluster.deploy(2, release("x: int = 2"))
 
     simulate(PLAIN, story)
 
@@ -390,18 +335,6 @@ def test_a_new_sentinel_is_no_sign_of_a_skipped_backfill() -> None:
     simulate(release("x: int = 0; y: int = 0"), story)
 
 
-def test_a_build_that_all_nodes_had_but_none_ran_leaves_no_default_silently(caplog: pytest.LogCaptureFixture) -> None:
-    async def story(cluster: SimCluster) -> None:
-        await cluster.execute(PLAIN.do("self.rows[0] = Row('')"))
-        with pytest.raises(paxos.SchemaDiffers, match="y is missing"):
-            await cluster.deploy(1, release("y: int; x: int = 1"))
-        await roll(cluster, release("y: int = 0; x: int = 2"), nodes=[1])
-        await roll(cluster, release("y: int = 0; x: int = 2; z: int = 0"))
-        assert caplog.text.count("the older data show") == caplog.text.count("the older data show Row.x = 1,") == 1
-
-    simulate(PLAIN, story, nodes=1)
-
-
 # -- a restored cluster
 
 
@@ -419,11 +352,11 @@ def test_after_a_restore_only_types_and_rows_refuse_the_first_class(
     with opened(tmp_path / "old", release("x: int")) as node:
         node.execute(PLAIN.do("self.rows[0] = Row('a', 1)"), timeout=DEADLINE)
         node.admin.backup(tmp_path / "backup")
-    assert "After a restore, missing names only warn" in rehearsal(1, PLAIN, "--backup", tmp_path / "backup")
+    assert "merely missing only warn" in rehearsal(1, PLAIN, "--backup", tmp_path / "backup")
     restore(tmp_path / "backup", to=tmp_path / "new", nodes=[4, 5], copy=False)
     where, cluster = ("--path", tmp_path / "new/4"), dict(zip((4, 5), book(2).values(), strict=True))
     assert "cannot become" in rehearsal(1, release("x: str"), *where)
-    assert "y is missing" in rehearsal(1, release("y: int"), *where)
+    assert "y is missing" in rehearsal(1, release("x: int; y: int"), *where)
     report = rehearsal(0, PLAIN, *where)
 
     async def start() -> None:
@@ -457,12 +390,11 @@ def test_a_restore_on_other_nodes_remembers_which_class_was_withdrawn() -> None:
     kind.start(release("x: int = 2", decorators_in(kind.warnings[0])), 1)
 
 
-def test_a_rehearsal_counts_and_knows_the_drops_of_a_stopped_node(tmp_path: Path) -> None:
+def test_a_rehearsal_knows_the_drops_of_a_stopped_node(tmp_path: Path) -> None:
     for code, command in (PLAIN, ""), (release("x: int = 1"), "self.rows[0] = Row('', 5)"), (PLAIN, ""):
         with opened(tmp_path, code) as node:
             node.execute(PLAIN.do(command), timeout=DEADLINE)
-    assert "would delete 1 stored value in" in rehearsal(1, release("x: int = 2"), "--path", tmp_path)
-    assert "would delete" not in rehearsal(1, release("x: str = ''"), "--path", tmp_path)
+    assert "a withdrawn release" in rehearsal(1, release("x: int = 2"), "--path", tmp_path)
     printed(0, "admin", "drop-data", "Row.x", "--path", tmp_path, "--yes")
     assert "warning" not in rehearsal(0, release("x: int = 2"), "--path", tmp_path)
 
