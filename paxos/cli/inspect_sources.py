@@ -17,7 +17,7 @@
 
 import io
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from datetime import datetime
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple
@@ -25,11 +25,12 @@ from typing import Any, Final, Literal, NamedTuple
 import click
 
 from paxos import ConfigError, PaxosError, SchemaDiffers, UnknownVersion
-from paxos.cli.config_option import data_directory, has_config, settings
+from paxos.cli.config_option import data_directory, has_config, setting, settings
 from paxos.cli.files import exit_on_sigterm
 from paxos.cli.target import NotRunning, Operator, at_option, own_node
-from paxos.config import BEYOND_ALL_INSTANCES
+from paxos.config import BEYOND_ALL_INSTANCES, Options
 from paxos.errors import CorruptCheckpoint, DirectoryInUse, StorageError, UnknownGroup, group_title
+from paxos.node.bootstrap import answering_cluster
 from paxos.offline import id_of
 from paxos.offline.backups.archive_catalog import is_archive
 from paxos.offline.backups.archive_reader import group_in_archive
@@ -222,11 +223,14 @@ def _require_full_history(source: GroupSource, before: Moment | None, since: Mom
 
 
 def running_cluster() -> str | None:
-    """Returns the cluster id that the configured node reports, or None if that node does not answer."""
-    try:
-        return id_of(own_node().run(Operator.cluster_token)) or None
-    except PaxosError, click.UsageError:
-        return None
+    """Returns the cluster id that a node in the settings reports, or None if no such node answers."""
+    with suppress(PaxosError, click.UsageError):
+        if id_ := id_of(own_node().run(Operator.cluster_token)):
+            return id_
+    with suppress(PaxosError, click.UsageError):  # the own node may be the only lost one, or have no port for clients
+        cluster, given = setting("cluster", "--cluster"), settings("tls", "secret")
+        return answering_cluster(cluster, given.node_id or min(cluster), Options(**given.options))
+    return None
 
 
 def _cluster_id_of_node(locations: dict[str, Any], source: GroupSource | None) -> str | None:

@@ -20,7 +20,7 @@ from paxos.config import Options, address_text, parse_cluster
 from paxos.errors import ChangeRefused, ConfigError, NotAvailable, OutcomeUnknown
 from paxos.group.tasks.completion import nanoseconds
 from paxos.native.network._join_request import ask
-from paxos.native.network.credentials import Sources
+from paxos.native.network.credentials import Credentials, Sources
 from paxos.native.protocol.cluster_tokens import new_cluster_token
 from paxos.node.joining import ANSWER_SECONDS, CONNECT_SECONDS, why_closed
 
@@ -62,8 +62,7 @@ def init(
 
     def send(node: int, question: str) -> bytes:
         try:
-            with socket.create_connection(book[node], CONNECT_SECONDS) as sock:
-                return ask(sock, credentials, own, question, b"", ANSWER_SECONDS, lambda _, data: data)
+            return _send(book[node], credentials, own, question)
         except (EOFError, ConnectionResetError) as error:
             raise OSError(why_closed(error)) from None
         except ConnectionRefusedError as error:
@@ -76,6 +75,22 @@ def init(
         return time.monotonic_ns() < deadline
 
     return bootstrap_cluster(sorted(book), new_cluster_token(), send, pause)
+
+
+def _send(address: tuple[str, int], credentials: Credentials | None, own: int, question: str) -> bytes:
+    with socket.create_connection(address, CONNECT_SECONDS) as sock:
+        return ask(sock, credentials, own, question, b"", ANSWER_SECONDS, lambda _, data: data)
+
+
+def answering_cluster(cluster: Mapping[int, str], own: int, options: Options) -> str | None:
+    """Returns the cluster id of the first of these nodes that answers and has data. Changes nothing. Raises ConfigError."""
+    credentials = Sources(options).read()
+    for address in parse_cluster(own, cluster).values():
+        with suppress(OSError, EOFError, ConfigError, msgspec.DecodeError):
+            answer = msgspec.json.decode(_send(address, credentials, own, "init/"), type=_Answer)
+            if answer.state == BOOTSTRAPPED:
+                return answer.cluster_id
+    return None
 
 
 def bootstrap_cluster(

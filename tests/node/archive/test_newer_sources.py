@@ -160,3 +160,19 @@ def test_a_recovery_ignores_no_later_writes_in_the_archive(
     assert status_of(f"{recover} {tmp_path}/data", tmp_path) == 0
     shutil.rmtree(tmp_path / "archive")
     assert status_of(f"{recover} {tmp_path}/stale", tmp_path) == 0
+
+
+@pytest.mark.parametrize("has_secret", [False, True])
+def test_each_node_in_the_settings_stops_a_replacement(tmp_path: Path, has_secret: bool) -> None:
+    addresses, options = book(1), {"secret": tmp_path / "secret"} if has_secret else {}
+    lines = ['cluster.2 = "127.0.0.1:1"', f'cluster.1 = "{addresses[1]}"', "node_id = 2", 'archive = "archive"']
+    (tmp_path / "node.toml").write_text("\n".join(lines + ['secret = "secret"'] * has_secret))
+    assert main(["certs", "--secret", str(tmp_path / "secret")]) == 0
+    embedded: dict[str, Any] = {"node_id": 1, "cluster": addresses, "state_machine": Counter, **options}
+    with paxos.SyncNode.open(tmp_path / "data", archive=tmp_path / "archive", **embedded) as node:
+        node.execute(Counter.add("paid", 1))
+    with paxos.SyncNode.open(tmp_path / "data", archive=tmp_path / "archive", **embedded):
+        assert status_of("backup restore --replace", tmp_path) == 1
+    embedded["cluster"] = addresses | {2: "127.0.0.1:1"}
+    with paxos.SyncNode.open(tmp_path / "empty", auto_init=False, **embedded):  # waits for a cluster, as a new pod does
+        assert status_of("backup restore --replace", tmp_path) == 0
