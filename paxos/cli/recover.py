@@ -12,7 +12,7 @@ import click
 from paxos.cli.config_option import config_options, settings
 from paxos.cli.files import advise_on_zones, refusing, showing_progress
 from paxos.cli.params import parse_nodes, parsed
-from paxos.errors import RecoveryRefused, group_title, listed
+from paxos.errors import PaxosError, RecoveryRefused, group_title, listed
 from paxos.offline import Found, NewCluster, Recovery, RecoveryReport, make_cluster
 from paxos.offline.backups.archive_catalog import Catalog, has_cluster
 from paxos.offline.recovery.new_cluster import check_target
@@ -25,9 +25,14 @@ INSTANCES_SHOWN = 20
 def _refuse_newer_archive(recovery: Recovery) -> None:
     """Raises RecoveryRefused if the archive in the settings has instances that the new cluster would lack."""
     archive, id_ = settings("archive").options.get("archive"), recovery.report.cluster_id
-    if archive is None or not has_cluster(archive, id_):
-        return
-    catalog = Catalog(archive, id_, silent)
+    try:
+        if archive is None or not has_cluster(archive, id_):
+            return
+        catalog = Catalog(archive, id_, silent)
+    except PaxosError as error:
+        raise RecoveryRefused(
+            f"{error}. This archive may have later writes. To go on without it, add --accept-loss"
+        ) from error
     kept = {0: recovery.report.kept} | {group: each.report.kept for group, each in recovery.groups.items()}
     # The other groups of the table are dropped, or the report has them as lost.
     living = [group for group in catalog.ids if group in kept or group > recovery.table.newest]

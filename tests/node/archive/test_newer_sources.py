@@ -176,3 +176,14 @@ def test_each_node_in_the_settings_stops_a_replacement(tmp_path: Path, has_secre
     embedded["cluster"] = addresses | {2: "127.0.0.1:1"}
     with paxos.SyncNode.open(tmp_path / "empty", auto_init=False, **embedded):  # waits for a cluster, as a new pod does
         assert status_of("backup restore --replace", tmp_path) == 0
+
+
+def test_a_recovery_names_the_way_past_an_archive_that_it_cannot_read(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with opened(tmp_path) as node:
+        node.execute(Counter.add("paid", 1))
+    recover = f"recover --copies --new-cluster --yes {tmp_path}/data --set archive={tmp_path}/node.toml"
+    assert status_of(recover, tmp_path) == 1
+    assert "--accept-loss" in capsys.readouterr().err
+    assert status_of(f"{recover} --accept-loss", tmp_path) == 0
