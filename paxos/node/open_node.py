@@ -24,7 +24,7 @@ from paxos.config import (
     unprotected,
 )
 from paxos.errors import ConfigError
-from paxos.group.applying.deaths import mapped_slots
+from paxos.group.applying.deaths import SLOTS_FILE, mapped_slots
 from paxos.group.applying.own_thread import WorkerThreads
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.maker import AppliedMachines, Maker
@@ -200,7 +200,8 @@ def _check_surroundings(
         check_mount(options.require_mount, path)
     if not has_log(path) and (text := misplaced(path)):  # before the node puts files beside the data
         raise ConfigError(text)
-    is_meant = has_log(path) or options.require_mount or options.auto_init or all_loopback(cluster, bind)
+    has_run = has_log(path) and os.path.exists(os.path.join(path, SLOTS_FILE))  # a restore makes no such file
+    is_meant = has_run or options.require_mount or options.auto_init or all_loopback(cluster, bind)
     if not is_meant and (disk := file_system(path)).loss:
         raise ConfigError(
             f"the new data directory {os.path.realpath(path)} {disk.loss} for it. If the data do not matter, set "

@@ -8,14 +8,16 @@ import pytest
 import paxos
 from nodes import DEADLINE, Journal, book
 from paxos.node import mounts
+from paxos.offline import restore
+from paxos.recipes import Counter
 
 #: No test makes this a member, so nothing is sent there.
 FAR = "far.invalid:1"
 
 
 def open_node(path: Path, **options: Any) -> paxos.SyncNode:
-    given: dict[str, Any] = {"cluster": book(1), "mirror": False} | options
-    return paxos.SyncNode.open(path / "data", node_id=1, state_machine=Journal, **given)
+    given: dict[str, Any] = {"cluster": book(1), "mirror": False, "state_machine": Journal} | options
+    return paxos.SyncNode.open(path / "data", node_id=1, **given)
 
 
 def test_without_tls_no_member_is_on_another_machine(tmp_path: Path) -> None:
@@ -62,3 +64,17 @@ def test_a_trial_runs_in_memory_and_its_directory_opens_again(tmp_path: Path, wa
     open_node(tmp_path, **ways[way]).close()
     with open_node(tmp_path, **public()) as node:
         assert node.status().node_id == 1
+
+
+@pytest.mark.usefixtures("_no_lasting_disk")
+def test_a_restored_directory_is_new_until_a_node_has_run_on_it(tmp_path: Path) -> None:
+    with open_node(tmp_path / "old", state_machine=Counter) as node:
+        node.wait_ready(DEADLINE)
+        node.admin.backup(tmp_path / "backup")
+    restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1], copy=False)  # it may still be moved to a disk
+    (tmp_path / "new/1").rename(tmp_path / "data")
+    options = public() | {"state_machine": Counter}
+    with pytest.raises(paxos.ConfigError, match="require_mount"):
+        open_node(tmp_path, **options)
+    open_node(tmp_path, **options, require_mount=str(tmp_path)).close()
+    open_node(tmp_path, **options).close()

@@ -25,6 +25,7 @@ from paxos.native.log import quarantine_mark
 from paxos.native.log._python_files import Files
 
 FILE: Final = "deaths"
+SLOTS_FILE: Final = "running-calls"
 _LOST: Final = "this node may not remember in which call it has died: %s"
 _WHY: Final = "the process of this node has ended twice in %s, which may hang, crash or need too much memory"
 
@@ -41,7 +42,7 @@ class _Suspect(msgspec.Struct):
 def mapped_slots(directory: Path) -> mmap.mmap | bytearray:
     """Returns memory for the running calls that outlives the process."""
     try:
-        (path := directory / "running-calls").touch(0o600)
+        (path := directory / SLOTS_FILE).touch(0o600)
         with path.open("r+b") as file:
             data = file.read(SIZE)
             file.seek(0)
