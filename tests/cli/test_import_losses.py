@@ -132,6 +132,23 @@ def test_the_command_takes_max_value_from_its_settings(node: paxos.SyncNode) -> 
     assert imported(node, "a.jsonl", "--set", "max_value=64M") == {1: Item(None, None, None)}
 
 
+@pytest.mark.parametrize("file", ["a.jsonl", "a.db"])
+def test_an_export_may_have_a_row_whose_text_is_larger_than_max_value(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, file: str
+) -> None:
+    monkeypatch.setattr(sys, "path", [*sys.path])  # --app adds to it
+    items = [Item(None, None, None, os.urandom(1_000_000)), Item('"' * 1_000_000, None, None)]
+    serve = f"unix:{tmp_path}/socket"
+    options: dict[str, Any] = {"serve": serve, "mirror": False, "kinds": {"shop": Shop}, "max_value": 1 << 20}
+    with paxos.SyncNode.open(tmp_path / "node", node_id=1, cluster=book(1), state_machine=Shop, **options) as node:
+        old = node.create_group("old", kind="shop", timeout=DEADLINE).tables(Shop)
+        for at, each in enumerate(items):
+            old.change(old.to_insert("items", at, each))
+        printed(0, "export", tmp_path / file, "--group", "old", "--at", serve)
+        printed(0, "import", tmp_path / file, "--set", "max_value=1M", "--at", serve, "--app", f"{__name__}:Shop")
+        assert [row.value for row in node.tables(Shop).scan("items")] == items
+
+
 def test_the_csv_of_paxos_sql_runs_no_formula_and_comes_back(
     node: paxos.SyncNode, capsys: pytest.CaptureFixture[str]
 ) -> None:

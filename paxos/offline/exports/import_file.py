@@ -81,6 +81,7 @@ class ImportFile:
             raise ValueError(f"the export has the format {data['paxos_export']!r:.20}. Use the release that wrote it")
         header = msgspec.convert(data, Header, str_keys=True)
         self.version = header.paxos_export
+        self.most_bytes *= 2  # the row was within max_value, but base64 and escapes make its record larger
         return header
 
     def exported(self, tables: Collection[str]) -> Iterator[tuple[str, Record]]:
