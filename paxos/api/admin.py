@@ -12,7 +12,7 @@ from paxos.config import voter_ids
 from paxos.errors import ConfigError, NotAvailable
 from paxos.group.members.member_table import ChangeKind, Members, MembershipChange
 from paxos.group.members.placement import RebalancePlan
-from paxos.group.system.group_names import FIND_GROUP_SECONDS
+from paxos.group.system.group_names import FIND_GROUP_SECONDS, checked_name
 from paxos.group.tasks.completion import Completion
 from paxos.group.tasks.subscriptions import checked_callback
 from paxos.status import BackupInfo, GroupInfo, Leader, UnusedData
@@ -310,6 +310,7 @@ class Admin(_Admin):
         :raises OutcomeUnknown, NotAvailable: the group does not have these voters yet. The message says what it waits for.
             The change may still happen.
         """
+        checked_name("group", name)
         info: GroupInfo = await self._ask(self._node.rpcs.set_voters, timeout, name=name, voters=voter_ids(voters))
         return info
 

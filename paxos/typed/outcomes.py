@@ -46,7 +46,8 @@ _BUILT_IN: Final = {name: cls for name, cls in vars(builtins).items() if name.en
 _USE_THEIR_CLASS: Final = ". Run the nodes' release in this process, and call the nodes' own class, not its base class"
 _ITERATOR: Final = b"i"
 _MOST_ITEMS: Final = 10_000_000  # items; a generator may be infinite
-_FIRST_ITEMS, _MOST_GROWTH = 16, 16
+_FIRST_ITEMS: Final = 16
+_GROWTH_FACTOR: Final = 16
 
 
 class _ViewType(NamedTuple):
@@ -146,7 +147,7 @@ def _of_items(
             return _unsendable(content, error)
         if len(items) < wanted:
             return _outcome(letter, data)
-        wanted = min(wanted * min(1 + MOST_BYTES // len(data), _MOST_GROWTH), _MOST_ITEMS + 1)
+        wanted = min(wanted * min(1 + MOST_BYTES // len(data), _GROWTH_FACTOR), _MOST_ITEMS + 1)
 
 
 def _unsendable(result: object, error: Unstorable) -> bytes:

@@ -286,6 +286,10 @@ class RemoteNode(RemoteGroup):
     def create_group(
         self, done: Completion, name: str, kind: str, voters: Sequence[int] | None, timeout: float
     ) -> None:
+        checked_name("group", name)
+        if kind:
+            checked_name("kind", kind)
+
         def made(id_: int) -> RemoteGroup:
             target = TargetGroup(name, self._target.moves)  # the call has updated `_target.moves`
             target.bind(id_)
@@ -294,7 +298,7 @@ class RemoteNode(RemoteGroup):
         self._post(create_group, Then(done, made), self._target, timeout, name, kind, voter_ids(voters))
 
     def drop_group(self, done: Completion, timeout: float, *, name: str, force: bool) -> None:
-        self._post(drop_group, done, self._target, timeout, name, force)
+        self._post(drop_group, done, self._target, timeout, checked_name("group", name), force)
 
     # -- the calls of `admin`
 

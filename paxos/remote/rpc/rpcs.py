@@ -15,7 +15,6 @@ import msgspec
 from paxos.errors import ConfigError, NotAvailable, OutcomeUnknown
 from paxos.group.members.member_table import ChangeKind, Members
 from paxos.group.members.placement import GroupMove, RebalancePlan
-from paxos.group.system.group_names import checked_name
 from paxos.remote.rpc.rights import ANY_USER, CREATE, STATUS
 from paxos.status import FailedValue, GroupInfo, Leader, NodeStatus, UnusedData
 
@@ -74,10 +73,7 @@ class Rpc:
         return msgspec.defstruct("Arguments", fields, forbid_unknown_fields=True, omit_defaults=True)
 
     def encode(self, arguments: dict[str, object]) -> bytes:
-        """Returns the argument of the call. Raises ConfigError if a value has a wrong type, or a name is not valid."""
-        for argument, what in ("name", "group"), ("kind", "kind"):
-            if self.arguments.get(argument) is str and arguments.get(argument):
-                checked_name(what, arguments[argument])
+        """Returns the argument of the call. Raises ConfigError if a value has a wrong type."""
         try:
             return msgspec.json.encode(msgspec.convert(arguments, self._struct))
         except (msgspec.ValidationError, ValueError) as error:

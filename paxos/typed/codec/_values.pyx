@@ -74,7 +74,7 @@ cdef enum:
     KEY_LEVELS = 1000           # of tuples in a key
     OBJECT_LEVELS = 5           # the nesting levels charged for one object in a key, because hashing it needs Python frames
     LARGEST_BYTES = 0x8000000   # of a call, a result or a row. No reply and no write set has room for more
-    DEEPEST_ROW = 100000        # levels of a row that a command changes. It is a multiple of MOST_LEVELS
+    ROW_LEVELS = 100000         # of a row that a command changes. It is a multiple of MOST_LEVELS
     INNER_DEFAULTS_BYTES = 0x10000  # bytes of the defaults that the objects within one default leave out
 
 cdef enum Mode:
@@ -216,8 +216,8 @@ cdef class Codec:
         if writer.repeated is not None:
             writer.again()
             writer.whole(<object>row)
-        if writer.levels_above >= DEEPEST_ROW:
-            raise TooDeep(f"is nested more than {DEEPEST_ROW:,} levels deep. Store the links of a chain as rows", writer.taken())
+        if writer.levels_above >= ROW_LEVELS:
+            raise TooDeep(f"is nested more than {ROW_LEVELS:,} levels deep. Store the links of a chain as rows", writer.taken())
         return writer.taken()
 
     cdef object read_row(self, bytes data):
