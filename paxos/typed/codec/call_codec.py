@@ -45,6 +45,8 @@ class _Lacked(threading.local):
         #: A set only while the leader runs calls. It has the stored name of a field of the caller. For a field of the leader, it
         #: has the class and the name in the code.
         self.fields: set[str | tuple[type, str]] | None = None
+        #: The fields that the call omits (tables/old_callers.py). They count only while ``fields`` has ``HAS_OMITTED``.
+        self.omitted: list[Any] = []
         self._layouts: dict[int, Mapping[str, str]] = {}
 
     def add_unknown(self, in_code: Mapping[str, str]) -> None:
@@ -61,6 +63,7 @@ class _Lacked(threading.local):
 
 
 LACKED: Final = _Lacked()
+HAS_OMITTED: Final = object, ""
 
 
 class CallCodec(ClassCodec):

@@ -23,11 +23,10 @@ from collections.abc import Iterator, Set
 from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
-from msgspec import Struct
-
 from paxos.errors import VersionRefused
 from paxos.typed.codec._shapes import ABSENT
 from paxos.typed.codec.caching import cached
+from paxos.typed.codec.call_codec import HAS_OMITTED, LACKED
 from paxos.typed.codec.classes import FIELDS_SET, describe
 from paxos.typed.codec.containers import DICTS
 from paxos.typed.codec.errors import Malformed, Unstorable
@@ -37,7 +36,7 @@ from paxos.typed.codec.texts import parts_of
 from paxos.typed.tables.row_codec import RowCodec, attributes_of
 
 
-class Omitted(Struct, frozen=True, eq=False):
+class Omitted(NamedTuple):
     """A field that the caller lacks, with its name in the code, and the value that the command gets in its place."""
 
     cls: type
@@ -47,7 +46,7 @@ class Omitted(Struct, frozen=True, eq=False):
 
 #: The fields that only one side of a call knows; see ``LACKED.fields``. A class with a name in the code is a field that the
 #: caller lacks. A stored name alone is a field that the leader lacks, and for which the caller has sent its default.
-Lacked = Set[str | tuple[type, str] | Omitted]
+Lacked = Set[str | tuple[type, str]]
 #: A comparison encodes a row at most so many times. Objects that refer to each other would otherwise take quadratic time.
 _MOST_ROW_COPIES: Final = 32
 #: A row leaves out its defaults, which may be longer than the row.
@@ -107,8 +106,9 @@ def refuse_attribute_reset(
 
 
 def _lacked_by_caller(codec: RowCodec, lacked: Lacked) -> list[Omitted]:
+    """A caller chooses the size of ``lacked``, and this runs for each row. So nothing here walks through it."""
     in_objects = [Omitted(cls, name, default_of(cls, name)) for cls, name in codec.fields_with_defaults & lacked]
-    return in_objects + [each for each in lacked if isinstance(each, Omitted)]
+    return in_objects + LACKED.omitted if HAS_OMITTED in lacked else in_objects
 
 
 def _refusal(where: str, field: str) -> VersionRefused:

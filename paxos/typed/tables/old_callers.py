@@ -7,19 +7,20 @@ refuses the call if it resets such a field.
 
 import functools
 import zlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 from paxos.typed._calls import CallPlan
 from paxos.typed.codec.annotations import ITEMS
 from paxos.typed.codec.caching import cached
+from paxos.typed.codec.call_codec import HAS_OMITTED, LACKED
 from paxos.typed.codec.classes import EXTRA
 from paxos.typed.codec.containers import DICTS
 from paxos.typed.methods import CALLER_MARK
-from paxos.typed.tables.lacked_fields import Omitted, default_of, parts_in
+from paxos.typed.tables.lacked_fields import Lacked, Omitted, default_of, parts_in
 from paxos.typed.tables.names import ATTRIBUTE, FIELD, Names, decode_names, field_in_code, names_of
 
-#: By the name of a caller's schema: a function that takes a call's plan and arguments, and yields the fields that it omits.
-OldCallers = dict[str, Callable[[CallPlan, list[object]], Iterator[Omitted]]]
+#: By the name of a caller's schema: a function that takes a call's plan and arguments, and returns more ``Lacked`` fields.
+OldCallers = dict[str, Callable[[CallPlan, list[object]], Lacked]]
 
 
 def _fields(names: Names) -> set[tuple[str, str]]:
@@ -41,11 +42,13 @@ def old_caller(owner: type, machine: int, description: str) -> OldCallers:
     return {caller_name(theirs): functools.partial(_omitted, lacked)} if lacked else {}
 
 
-def _omitted(lacked: list[tuple[type, str]], plan: CallPlan, values: list[object]) -> Iterator[Omitted]:
+def _omitted(lacked: list[tuple[type, str]], plan: CallPlan, values: list[object]) -> Lacked:
     defaults = {name: each.default for name, each in plan.method.signature.parameters.items() if name not in plan.names}
     dicts = [each for each in parts_in([*values, *defaults.values()]) if isinstance(each, DICTS)]
+    LACKED.omitted = found = []
     for cls, name in lacked:
         if name in defaults:
-            yield Omitted(cls, name, defaults[name])
+            found.append(Omitted(cls, name, defaults[name]))
         elif name not in plan.names and any(name not in each for each in dicts):
-            yield Omitted(cls, name, default_of(cls, name))
+            found.append(Omitted(cls, name, default_of(cls, name)))
+    return {HAS_OMITTED} if found else set()
