@@ -44,7 +44,7 @@ Examples:
 )
 @click.option("--zone", type=click.Choice(["utc", "none"]), help="With --key: the zone of times that name none.")
 @click.option("--read-as", type=click.Choice(READINGS), metavar="READING", multiple=True,
-              help=f"For ambiguous cells of CSV: {', '.join(READINGS)}. You may repeat this.")  # fmt: skip
+              help=f"For ambiguous cells: {', '.join(READINGS)}. You may repeat this.")  # fmt: skip
 @click.option("--overwrite", is_flag=True, help="REPLACE rows that have other values, and attributes that you NAME.")
 @click.option("--ignore-counters", is_flag=True, help="Add keys although an int attribute is left out.")
 @click.option("--dry-run", is_flag=True, help="Only check and count.")

@@ -1,4 +1,4 @@
-"""Brings the cells of a CSV file into the notation of an export.
+"""Brings the cells of a CSV file, and the bytes in a JSON file, into the notation of an export.
 
 A *reading* is one way to understand a cell, such as ``day-first``. It returns None for a cell that it cannot read. All cells of
 a column share one reading. A *guarded* cell has got a leading apostrophe, so that no spreadsheet runs it as a formula.
@@ -54,11 +54,12 @@ _NUMBERS: Final = {_POINT: _number(".", ","), "decimal-comma": _number(",", ".")
 _DATES: Final[dict[str, _Reading]] = {"day-first": partial(_date, "%d %m"), "month-first": partial(_date, "%m %d")}
 _BYTES: Final = {"hex": _hex, "base64": lambda cell: cell if len(cell) % 4 == 0 and _BASE64.fullmatch(cell) else None}
 READINGS: Final = *_NUMBERS, *_DATES, *_BYTES, "guarded", "verbatim"
+BINARY: Final = {"bytes", "bytearray"}
 #: The classes of a column, the cells that need no reading, and the readings of the others.
 _NOTATIONS: Final[list[tuple[set[str], Callable[[str], object], Mapping[str, _Reading]]]] = [
     ({"int", "float", "decimal.Decimal"}, re.compile(r"-?\d+").fullmatch, _NUMBERS),
     ({"datetime.date", "datetime.datetime"}, re.compile(r"\d{4}-\d\d-\d\d($|[T ]\d\d)").match, _DATES),
-    ({"bytes", "bytearray"}, str.isspace, _BYTES),
+    (BINARY, lambda cell: not isinstance(cell, str) or cell.isspace(), _BYTES),
 ]
 
 

@@ -7,15 +7,17 @@ from another program.
 
 import sqlite3
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from datetime import datetime
 from functools import cached_property
 from typing import Any
 
 from paxos.errors import listed, shell_command
 from paxos.offline.exports.columns import EXACT, Columns
+from paxos.offline.exports.csv_cells import BINARY, Notations
 from paxos.offline.exports.csv_file import CsvFile
 from paxos.offline.exports.header import title
-from paxos.offline.exports.import_file import ImportFile, Record
+from paxos.offline.exports.import_file import FILE_ERRORS, ImportFile, Record
 from paxos.offline.exports.json_reader import JsonReader
 from paxos.typed.codec.classes import describe
 from paxos.typed.codec.stored_names import stored_name
@@ -39,6 +41,11 @@ def open_spool() -> sqlite3.Connection:
     spool = sqlite3.connect("")
     spool.execute("create table rows (name, key, place, value, primary key (name, key))")
     return spool
+
+
+def _looking_ahead(file: ImportFile) -> Iterator[Record]:
+    with suppress(*FILE_ERRORS):  # the first pass raises this when it gets there
+        yield from file.again().foreign("")
 
 
 class ImportTable:
@@ -80,12 +87,18 @@ class ImportTable:
     def add_foreign(
         self, file: ImportFile, source: str, key: Sequence[str], skip: Sequence[str] = (), readings: Sequence[str] = ()
     ) -> None:
-        """Adds all rows of a file. Only SQLite needs the table ``source``, and only CSV has ``readings``."""
+        """Adds all rows of a file. Only SQLite needs the table ``source``, and it has no ``readings``."""
         if file.is_csv:
             csv_file = CsvFile(file, self._columns, key, skip, readings)
             records, key = csv_file.records(), csv_file.key
         else:
             records = ({name: each[name] for name in each if name not in skip} for each in file.foreign(source))
+            if not file.is_sqlite:
+                names = [*key, *(self._columns.fields or next(_looking_ahead(file), ()))]
+                hints = {
+                    name: hint for name, hint in self._columns.hints_of(key, names).items() if hint.bases <= BINARY
+                }
+                records = map(Notations(hints, readings, "", _looking_ahead(file)).convert, records)
         for record in records:
             self._add_record(file, record, key)
         if not self.count:

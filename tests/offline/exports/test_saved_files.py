@@ -36,6 +36,7 @@ class Item:
 class Shop(paxos.Replicated):
     items: paxos.Table[int, Item]
     rates: paxos.Table[date, float]
+    files: paxos.Table[bytes, bytes]
 
 
 @pytest.fixture(autouse=True)
@@ -252,3 +253,27 @@ def test_a_record_beyond_max_value_is_not_parsed(name: str) -> None:
     finally:
         tracemalloc.stop()
     assert "max_value" in said
+
+
+@pytest.mark.parametrize("is_array", [False, True])
+def test_hexadecimal_bytes_in_json_are_not_taken_for_base64(is_array: bool) -> None:
+    """``paxos sql --format json`` writes blobs in this way, and PostgreSQL with a prefix."""
+
+    def blobs(cells: list[object], *readings: str) -> Any:
+        records = [{"id": at, "blob": cell} for at, cell in enumerate(cells)]
+        text = json.dumps(records) if is_array else "\n".join(map(json.dumps, records))
+        rows, _ = read(text, *readings, name="a.json")
+        return rows if isinstance(rows, str) else [each.blob.hex() for each in rows.values() if each.blob is not None]
+
+    assert "--read-as hex" in blobs(["", None, "deadbeef"])
+    assert blobs(["", None, "deadbeef"], "hex") == ["", "deadbeef"]
+    assert blobs(["deadbeef"], "base64") == ["75e69d6de79f"]
+    assert blobs(["deadbeef", "00", r"\xff"]) == ["deadbeef", "00", "ff"]
+    assert blobs(["deadbeef", {"$type": "bytes", "$value": "AA=="}, "/w=="]) == ["75e69d6de79f", "00", "ff"]
+    assert "value.blob" in blobs([1234, "deadbeef"])
+
+
+def test_json_has_readings_for_keys_and_whole_rows_but_only_of_bytes() -> None:
+    text = '{"id": "cafe", "data": "beef"}'
+    assert read(text, "hex", name="a.json", table="files")[0] == {b"\xca\xfe": b"\xbe\xef"}
+    assert read('{"id": 1, "price": "1.234"}', name="a.json")[0] == {1: Item(price=Decimal("1.234"))}
