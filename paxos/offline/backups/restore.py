@@ -111,9 +111,9 @@ def restore(
                     origin = _unpack(readers, directory.files(), accept_loss)
                 else:
                     archived = ArchivedCluster(catalog, before, group, directory.files(), spool)
-                    origin = archived.origin(accept_loss)
                     if not (copy or accept_loss) and before is None:
-                        archived.require_newest()
+                        archived.require_newest()  # first: after accept_loss, the result names all losses but this one
+                    origin = archived.origin(accept_loss)
                 made = ClusterMaker(replace(origin, copy=copy), folder, nodes, progress).make(target)
             shutil.rmtree(directory.path)
     return made

@@ -99,6 +99,15 @@ async def test_the_voters_of_each_group_count(sim: Archiving, tmp_path: Path) ->
     assert not replaces(archive, tmp_path)
 
 
+@scene()
+async def test_a_missing_group_does_not_hide_a_newer_source(sim: Archiving, tmp_path: Path) -> None:
+    archive, _ = await share(sim, [1], [2, 3])
+    await sim.node(1).create_group("far", kind="notes", voters=[2, 3])
+    await sim.sleep(10)
+    with pytest.raises(paxos.StorageError, match="later writes"):  # with --accept-loss, the result names only the group
+        restore(archive, to=tmp_path / "new", nodes=[7], copy=False)
+
+
 def test_the_members_of_a_restored_cluster_do_not_count(tmp_path: Path) -> None:
     async def add(name: str, count: int) -> None:
         async with Cluster(tmp_path / name, Notes, count, archive=tmp_path / f"archive-{name}") as cluster:
