@@ -25,8 +25,13 @@ INSTANCES_SHOWN = 20
 def _refuse_newer_archive(recovery: Recovery) -> None:
     """Raises RecoveryRefused if the archive in the settings has instances that the new cluster would lack."""
     archive, id_ = settings("archive").options.get("archive"), recovery.report.cluster_id
+    if archive is None:
+        return
     try:
-        if archive is None or not has_cluster(archive, id_):
+        if not has_cluster(archive, id_):
+            click.echo(
+                "the archive has nothing of this cluster. If it is not mounted, it may have later writes", err=True
+            )
             return
         catalog = Catalog(archive, id_, silent)
     except PaxosError as error:
@@ -182,7 +187,7 @@ Examples:
 @click.option("--copies", is_flag=True, help="The directories are copies, such as backups. Also accepts a majority.")
 @click.option("--no-quarantine", is_flag=True, help="Do not use the logs in quarantine/ of the directories.")
 @click.option("--accept-loss", is_flag=True,
-              help="Make the new cluster even if some chosen values are in none of the directories.")  # fmt: skip
+              help="Go on even if chosen values are in no directory, or the archive has later ones.")  # fmt: skip
 @config_options
 @click.option("--dry-run", is_flag=True, help="Only print the report, even with --new-cluster.")
 @click.option("--yes", is_flag=True, help="Do not ask.")
