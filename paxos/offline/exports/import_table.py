@@ -94,7 +94,7 @@ class ImportTable:
         else:
             records = ({name: each[name] for name in each if name not in skip} for each in file.foreign(source))
             if not file.is_sqlite:
-                names = [*key, *(self._columns.fields or next(_looking_ahead(file), ()))]
+                names = [*key, *self._columns.fields, *next(_looking_ahead(file), ())]
                 hints = {
                     name: hint for name, hint in self._columns.hints_of(key, names).items() if hint.bases <= BINARY
                 }
