@@ -65,7 +65,7 @@ class _Common(Unpicklable):
     ) -> None:
         if not (isinstance(machine_class, type) and issubclass(machine_class, Replicated)):
             raise TypeError(f"tables() takes a class that is derived from paxos.Replicated, not {machine_class!r:.80}")
-        self._calls, self._expect = calls, waiter.expect
+        self._calls, self._expect, self._now = calls, waiter.expect, waiter.now
         self._machine_class, self._machine, self._timeout = machine_class, machine, timeout
         self._makers = add_table_calls(machine_class)
         #: The table for each name. An attribute is its own table.
@@ -134,6 +134,11 @@ class _Pages:
 
     def _pass(self, row: Row) -> None:
         self._bounds["after"] = row.key if self._table == self._name else row.index_key
+
+    def go_back(self, row: Row) -> bool:
+        """Lets the next part begin after this row of the last one. Returns False if there is no next part."""
+        self._pass(row)
+        return not self._has_ended
 
     def __aiter__(self) -> Self:
         return self
@@ -225,12 +230,16 @@ class Tables(_Common):
     ) -> AsyncIterator[Row]:
         """Yields all rows of a range as they were when the loop began. The node keeps them while the loop advances.
 
-        :raises NotAvailable: the table has changed, and the node has gone or has given up the earlier rows. It does so if 1,000
-            rows take the loop more than ten minutes, or if too many scans run. For a longer loop, use :meth:`page`.
+        :raises NotAvailable: the table has changed, and the node has gone or has given up the earlier rows. It does so if one
+            row takes the loop about ten minutes, or if too many scans run. To outlive the node, loop over :meth:`page`.
         """
-        async for rows in _Pages(self, name, after, None, start=start, stop=stop, prefix=prefix, reverse=reverse):
+        pages = _Pages(self, name, after, None, start=start, stop=stop, prefix=prefix, reverse=reverse)
+        async for rows in pages:
+            renew_at = self._now() + IDLE_SECONDS / 20  # a slow loop fetches the other rows again, which keeps the pin
             for row in rows:
                 yield row
+                if self._now() > renew_at and pages.go_back(row):
+                    break
 
     async def count(self, name: str) -> int:
         """Returns the number of rows in a table or an index. The node reads no row for this."""

@@ -25,6 +25,21 @@ def test_a_pin_lasts_while_its_scan_advances(monkeypatch: pytest.MonkeyPatch) ->
     simulate(story)
 
 
+def test_a_slow_loop_keeps_its_moment_however_many_rows_an_answer_has(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(cluster: SimCluster) -> None:
+        scan, rows = await begun(cluster.node(1), "by_level"), []
+        await cluster.execute(Blog.fill("b"))
+        for _ in range(4):
+            await cluster.sleep(15)
+            row = await anext(scan)
+            rows.append((row.key, row.value.text[0]))
+        assert rows + await rest(scan) == others("a", "by_level")
+
+    monkeypatch.setattr(pins, "IDLE_SECONDS", 20)
+    monkeypatch.setattr("paxos.api.tables.IDLE_SECONDS", 20)
+    simulate(story)
+
+
 def test_only_rows_that_the_table_no_longer_has_count_and_each_once(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story(cluster: SimCluster) -> None:
         node = cluster.node(1)
