@@ -9,7 +9,7 @@ library, such as that for locks. If the timer of the whole class pauses, those o
 
 import zlib
 from collections.abc import Callable
-from datetime import datetime
+from datetime import date, datetime
 from functools import partial
 from typing import Any, Final
 
@@ -39,9 +39,9 @@ _NO_PAUSE: Final = 0.0, 0.0
 def steady_wake_at(wake_at: Callable[[Any], Any], machine: StateMachine) -> float:
     """Calls a ``wake_at``, and returns its steady time. Each write set converts a date anew, so it follows the agreed time."""
     at = wake_at(machine)
-    if isinstance(at, datetime):
-        if at.utcoffset() is None:
-            raise TypeError(f"{type(machine).__name__}.wake_at() has returned {at!r}: give that date a time zone")
+    if isinstance(at, date):
+        if not isinstance(at, datetime) or at.utcoffset() is None:
+            raise TypeError(f"{type(machine).__name__}.wake_at() must return a datetime with a time zone, not {at!r}")
         seconds = at.timestamp()
     else:
         seconds = checked_wake_at(machine, at)

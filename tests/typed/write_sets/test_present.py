@@ -5,7 +5,7 @@ import math
 from collections.abc import Callable, Coroutine
 from datetime import UTC, datetime, timedelta, timezone
 from pathlib import Path
-from typing import Any
+from typing import Any, override
 from uuid import UUID
 
 import pytest
@@ -288,6 +288,21 @@ def test_a_date_without_a_zone_raises_an_alarm() -> None:
     alarms: list[paxos.Alarm] = []
     play(Auction, main, nodes=1, on_alarm=alarms.append)
     assert [(alarm.kind, type(alarm.error)) for alarm in alarms] == [("command-failed", TypeError)]
+
+
+def test_a_day_without_a_time_is_refused_with_the_type_to_return() -> None:
+    class Daily(Auction):
+        @override
+        def wake_at(self) -> Any:
+            return datetime(2030, 1, 1).date() if self.ends else None
+
+    async def main(sim: SimCluster) -> None:
+        await sim.execute(Auction.begin(1, "utc"))
+        await sim.sleep(3)
+
+    alarms: list[paxos.Alarm] = []
+    play(Daily, main, nodes=1, on_alarm=alarms.append)
+    assert ["datetime with a time zone" in str(alarm.error) for alarm in alarms] == [True]
 
 
 # -- random numbers
