@@ -192,6 +192,7 @@ FOR_CLI = {
     "paxos.native.engine._running.end_process_after",
     "paxos.native.engine.formats.NEWEST_FORMAT",  # `paxos admin upgrade` may have asked a node of an older release
     "paxos.api.node.on_waiting",  # only the command line reports to systemd
+    "paxos.node.bootstrap.answering_cluster",  # only the command line has the addresses of the cluster that it replaces
     "paxos.remote.client",  # for the calls of RPCS that the public classes do not offer
     "paxos.remote.rpc",
     "paxos.remote.server",
