@@ -18,6 +18,7 @@ __test__: dict[str, str]
 
 WRITE_SET_BYTES: Final[int]
 SLICE_NS: Final[int]
+MISSED_NS: Final[int]
 
 @disjoint_base
 class WriteSetLoop(QueuedWork):

@@ -28,6 +28,8 @@ cdef int64_t BACKLOG_WRITE_SET_NS = 10_000_000
 SLICE_NS = 50_000_000
 # The leader runs no calls while its pending write sets have more bytes. Short calls may change many rows.
 cdef Py_ssize_t PENDING_BYTES = 16 << 20
+# A follower asks for a write set if it has missed more than this many ns since the last one. A usual failover takes less.
+MISSED_NS = 2 * 10**9
 
 
 cdef class WriteSetLoop(QueuedWork):
@@ -190,7 +192,10 @@ cdef class WriteSetLoop(QueuedWork):
         elif branch is not None and branch.pending and (<PendingWriteSet>branch.pending[0]).id == write_set.id:
             self._confirm(branch, instance)
         else:
+            before = self._since
             self._since = self._now()
+            if self._since - before > MISSED_NS:        # this node may have been held up
+                self.check_time(defers_reads=True)
 
     @cython.final
     cdef _confirm(self, Branch branch, instance):

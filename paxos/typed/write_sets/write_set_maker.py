@@ -38,7 +38,7 @@ from paxos.typed._call_context import IN_CALL
 from paxos.typed.releases.eligibility import Eligibility
 from paxos.typed.write_sets._branch import Branch
 from paxos.typed.write_sets._write_set_applier import write_sets_of
-from paxos.typed.write_sets._write_set_loop import SLICE_NS, WriteSetLoop
+from paxos.typed.write_sets._write_set_loop import MISSED_NS, SLICE_NS, WriteSetLoop
 from paxos.typed.write_sets.write_set_sender import WriteSetSender
 
 #: A group without write sets for this many seconds frees its tentative state.
@@ -54,8 +54,6 @@ ANSWER_NS: Final = 2 * 10**9
 #: The leader recognises the rests of so many split batches, each by the last bytes of its first call.
 MOST_SPLIT_BATCHES: Final = 16
 TAIL_BYTES: Final = 64
-#: A follower asks for a write set if it has missed more than this many ns since the last one. A usual failover takes less.
-MISSED_NS: Final = 2 * 10**9
 #: The time limit of that request, and the pause after its failure, in seconds. A node may start with thousands of groups.
 ASK_SECONDS: Final = 30.0
 #: Linearizable reads wait for it for at most so many seconds.

@@ -151,7 +151,7 @@ def test_the_first_query_after_an_absence_sees_the_present(absence: str, writes:
     play(Clock, main)
 
 
-def test_a_follower_that_has_applied_a_write_set_late_catches_up_with_the_time() -> None:
+def test_the_first_query_after_a_late_write_set_sees_the_present() -> None:
     async def main(sim: SimCluster) -> None:
         await sim.execute(Clock.write())
         leader, slow, _ = await roles(sim.node(1))
@@ -160,8 +160,8 @@ def test_a_follower_that_has_applied_a_write_set_late_catches_up_with_the_time()
             patch.setattr(sim.node(slow)._runtime, "drain", lambda: 0)
             begun = await sim.node(leader).execute(Clock.write())
             await sim.sleep(10)
-        await sim.sleep(4)
-        assert await sim.node(slow).read(Clock.times()) == after(begun, 14)
+        await sim.sleep(0.01)
+        assert await sim.node(slow).read(Clock.times()) == after(begun, 10)
 
     play(Clock, main)
 
