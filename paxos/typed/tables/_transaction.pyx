@@ -49,7 +49,7 @@ from paxos.errors import VersionRefused
 from paxos.typed.codec.classes import describe
 from paxos.typed.codec.errors import Malformed, MissingResource, TooDeep, Unstorable
 from paxos.typed.tables.key_order import order_of
-from paxos.typed.tables.lacked_fields import refuse_attribute_reset, refuse_reset
+from paxos.typed.tables.lacked_fields import parts_in, refuse_attribute_reset, refuse_reset
 from paxos.typed.tables.row_codec import comes_back_alike
 from paxos.typed.codec.texts import brief, path_text, path_to, with_class
 from paxos.typed.tables._keys import check_zones, encode_bound, has_datetimes
@@ -141,11 +141,8 @@ cdef class HeldRow:
         """Adds the hidden values of the origin. Raises VersionRefused if data of another release would be lost."""
         cdef RowStore store = self.store
         cdef bytes first = self.replaced()
-        for part in shared or ():
-            _, origin = store.transaction.origins.get(id(part), (None, None))
-            if origin and part is not self.row and (lost := (<object>store.codec).unknown_in(origin)):
-                raise VersionRefused(f"{self.location(part)} was a row, and would lose its value of {'.'.join(min(lost))}, which "
-                                     "only another release knows. Deploy a release that has this field, or retires it")
+        if why := _lost_in_parts(store.transaction, self.row, shared or []):
+            raise VersionRefused(store.location(self.key) + why)
         if store.check is not None and first and first != data and _has_mark(first, store.check.marks_of_unknown):
             if why := store.check.violation(first):
                 raise VersionRefused(f"{store.location(self.key)}{why}. Delete the row first, or use the release that wrote it")
@@ -200,6 +197,17 @@ cdef class HeldRow:
         del self.store.held[self.key]
         self.note_size()
         return True
+
+
+cdef str _lost_in_parts(TableTransaction transaction, value, list mutable):
+    """Names a former row within `value` whose unknown values nothing keeps. A frozen one may also have stayed in its place."""
+    for at, part in enumerate(mutable + parts_in(value) if transaction.unknown else mutable):
+        _, origin, store, key = transaction.origins.get(id(part), (None,) * 4)
+        if origin and part is not value and (lost := (<object>transaction.codec).unknown_in(origin)):
+            if at < len(mutable) or (store is not None and not (<RowStore>store).keeps(key, origin)):
+                return (f"{path_to(part, value)} was a row, and would lose its value of {'.'.join(min(lost))}, which only another "
+                        "release knows. Deploy a release that has this field, or retires it")
+    return ""
 
 
 cdef bint _is_too_deep(Codec codec, bytes data) except -1:
@@ -402,6 +410,10 @@ cdef class RowStore:
                 raise self.transaction.refuse(self.location(key) + why)
         return self.codec.read_row(data)
 
+    cdef bint keeps(self, bytes key, bytes origin) except -1:
+        """Whether a key that has had a row with this origin still has its hidden values."""
+        return self.moved[key] == origin if key in self.moved else not (self.is_cleared or key in (self.deleted or ()))
+
     cdef inline int note_unknown(self, bytes data) except -1:
         if self.codec.hiding and data and _has_mark(data, self.codec.hiding):
             self.transaction.unknown.update((<object>self.codec).unknown_in(data, self.transaction.unknown))
@@ -483,7 +495,7 @@ cdef class RowStore:
         else:
             row, data = held.row, None
         if self.codec.hiding and _has_identity(row):
-            self.transaction.origins[id(row)] = row, held.origin()
+            self.transaction.origins[id(row)] = row, held.origin(), self, key
         for watch in self.transaction.watches:
             (<CallWatch>watch).add(held, data)
         if self.transaction.allowance < 0:
@@ -517,6 +529,7 @@ cdef class RowStore:
             held = self.hold(key, old)
         if self.transaction.origins and held.row is not row and id(row) in self.transaction.origins:
             self.moved[key] = self.transaction.origins[id(row)][1]
+            self.transaction.origins[id(row)] = row, self.moved[key], self, key
         held.row, held.stored, held.is_mutable = row, data, is_mutable
         if old is None:
             self.additions += 1
@@ -917,7 +930,7 @@ cdef class TableTransaction:
         if self.unknown:
             self.unknown.clear()
         if self.codec.hiding:
-            self.origins = {id(value): (value, self.kept.get(name)) for name, value in zip(self.names, self.values)
+            self.origins = {id(value): (value, self.kept.get(name), None, None) for name, value in zip(self.names, self.values)
                             if name not in self.tables and _has_identity(value)}
         self.checksum_before, self.thread = self.checksum() if self.tables else 0, PyThread_get_thread_ident()
         return 0
@@ -1157,6 +1170,8 @@ cdef class TableTransaction:
                 raise TypeError(self.refusal(name, value))
             if not is_scalar(value):
                 _check_immutable(self, type(machine).__name__, name, value, old)
+                if why := _lost_in_parts(self, value, []):
+                    raise VersionRefused(f"{type(machine).__name__}.{name}{why}")
             if self.lacked is not None:
                 before = self.kept.get(name) or self.codec.encode_row(self.saved().get(name, getattr(type(machine), name, None)))
                 refuse_attribute_reset(self.codec, self.lacked, type(machine), name, before, self.codec.encode_row(value))

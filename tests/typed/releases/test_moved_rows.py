@@ -78,11 +78,25 @@ def test_hidden_values_follow_the_object_of_an_attribute(code: str, expected: st
 
 
 @pytest.mark.parametrize("room", [-1, 1 << 20], ids=["released", "held"])
-def test_a_row_does_not_lose_a_value_by_becoming_a_part_of_another(room: int) -> None:
+@pytest.mark.parametrize("style", [MUTABLE[0], *FROZEN])
+def test_a_row_does_not_lose_a_value_by_becoming_a_part_of_another(style: str, room: int) -> None:
     with pytest.raises(paxos.VersionRefused, match=r"boxes\[0\]\[0\] .* Order\.coupon"):
-        after("self.boxes[0] = [t.pop(1)]; t[2]", MUTABLE[0], room)
-    assert after("self.boxes[0] = [t.pop(3)]", MUTABLE[0], room).boxes[0][0].n == 3
-    assert after("self.boxes[0] = [t.pop(1)]", MUTABLE[0], room, mark="@paxos.retired('coupon')").boxes[0][0].n == 1
+        after("self.boxes[0] = [t.pop(1)]; t[2]", style, room)
+    assert after("self.boxes[0] = [t.pop(3)]", style, room).boxes[0][0].n == 3
+    assert after("self.boxes[0] = [t.pop(1)]", style, room, mark="@paxos.retired('coupon')").boxes[0][0].n == 1
+
+
+def test_a_row_does_not_lose_a_value_by_becoming_a_part_of_an_attribute() -> None:
+    with pytest.raises(paxos.VersionRefused, match=r"recent\[0\] .* Order\.coupon"):
+        after("self.recent += (t.pop(1),)", FROZEN[0], body=f"{TABLES}; recent: tuple[Order, ...] = ()")
+
+
+@pytest.mark.parametrize("room", [-1, 1 << 20], ids=["released", "held"])
+@pytest.mark.parametrize(
+    ("code", "expected"), [("", "1a 2b 3"), ("t[1] = Order(n=7)", "7a 2b 3"), ("u[1] = t.pop(1)", "2b 3 1a")]
+)
+def test_a_frozen_row_may_be_a_part_of_another_while_a_row_keeps_its_values(code: str, expected: str, room: int) -> None:
+    assert coupons(after(f"self.boxes[0] = [t[1]]; {code}", FROZEN[0], room)) == expected
 
 
 def test_a_long_command_keeps_no_object_that_it_has_moved_or_deleted() -> None:
