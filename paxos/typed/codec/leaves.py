@@ -128,7 +128,7 @@ def _named_zone(data: bytes) -> zoneinfo.ZoneInfo:
         return zoneinfo.ZoneInfo(key)
     except (KeyError, ValueError, OSError) as error:
         raise MissingResource(
-            f"this machine does not know the time zone {key!r:.80}: install the package tzdata"
+            f"this machine does not know the time zone {key!r:.80}: upgrade the package tzdata"
         ) from error
 
 
