@@ -12,6 +12,7 @@ The steps for each write set are compiled, in ``_write_set_loop.pyx``.
 
 import contextlib
 import logging
+import sys
 from contextvars import ContextVar
 from functools import partial
 from hashlib import blake2b
@@ -54,7 +55,7 @@ ANSWER_NS: Final = 2 * 10**9
 #: The leader recognises the rests of so many split batches, each by the last bytes of its first call.
 MOST_SPLIT_BATCHES: Final = 16
 TAIL_BYTES: Final = 64
-#: The time limit of that request, and the pause after its failure, in seconds. A node may start with thousands of groups.
+#: The time limit of that request, and the longest pause after its failure, in seconds. A node may start with thousands of groups.
 ASK_SECONDS: Final = 30.0
 #: Linearizable reads wait for it for at most so many seconds.
 DEFER_SECONDS: Final = 2.0
@@ -96,7 +97,7 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
         self._running = applier.machines.running
         self._ballot = 0, 0
         self._ballot_changed_at = 0
-        self._asks_time, self._ask_time_at = False, 0
+        self._asks_time = False
         self._clock_skew = 0  # the ns that seemed missed even after an answer: the leader may know other wall clocks
         self._keeps_since: int | None = None
         self._watches_idle = self._has_run_calls = False
@@ -104,6 +105,7 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
         self._rests: tuple[bytes, ...] = ()
         self._alarmed: dict[str, int] = {}
         write_sets.watchers.append(self._note_applied)
+        host.state.watch(lambda _: self.check_time(defers_reads=True))  # the group may have returned to this node
         applier.give_requests_to(self.inbox, self.ask_for_turn)
 
     def take_request(self, request: GivenRequest) -> bool:
@@ -143,7 +145,6 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
             self._ballot, self._keeps_since = (leader, round_), None
             self.inbox.clear()
             self.drop_branch()
-            self._ask_time_at = 0
             self.check_time(defers_reads=True)
 
     def _note_restore(self) -> None:
@@ -182,7 +183,7 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
         Its queries would then see an old steady time, and it would lose that time for good if it became the leader.
         """
         host = self._host
-        if host.state.closed or self._ballot[0] in (0, host.node_id) or self._engine.now() < self._ask_time_at:
+        if not host.state.serves or self._ballot[0] in (0, host.node_id):
             return False
         if abs(self._missed_ns() - self._clock_skew) <= MISSED_NS:
             return False
@@ -199,13 +200,17 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
             self._host.tasks.start(self._ask_for_time())
 
     async def _ask_for_time(self) -> None:
-        asked_at = self._engine.now()
+        """Asks until it has an answer, because a quiet group gives no other occasion."""
         try:
-            await self._host.request_write_set(ASK_TIME, ASK_SECONDS)
-            if self._engine.now() - asked_at <= MISSED_NS:  # else this write set was applied late, too
-                self._clock_skew = self._missed_ns()
-        except PaxosError:
-            self._ask_time_at = self._engine.now() + int(ASK_SECONDS * 1e9)
+            async for _ in self._host.tasks.attempts(sys.maxsize, most=ASK_SECONDS):
+                if not self.misses_time:
+                    return
+                asked_at = self._engine.now()
+                with contextlib.suppress(PaxosError):
+                    await self._host.request_write_set(ASK_TIME, ASK_SECONDS)
+                    if self._engine.now() - asked_at <= MISSED_NS:  # else this write set was applied late, too
+                        self._clock_skew = self._missed_ns()
+                    return
         finally:
             self._asks_time = False
             self._host.defer_reads(False)

@@ -1,6 +1,7 @@
 """A typed class sees the present: in queries, after restarts, and with timers at dates (rule 88)."""
 
 import asyncio
+import contextlib
 import math
 from collections.abc import Callable, Coroutine
 from datetime import UTC, datetime, timedelta, timezone
@@ -162,6 +163,42 @@ def test_the_first_query_after_a_late_write_set_sees_the_present() -> None:
             await sim.sleep(10)
         await sim.sleep(0.01)
         assert await sim.node(slow).read(Clock.times()) == after(begun, 10)
+
+    play(Clock, main)
+
+
+def test_a_node_sees_the_present_when_a_quiet_group_returns_to_it() -> None:
+    async def main(sim: SimCluster) -> None:
+        client = await sim.connect()
+        group = await client.create_group("tenant", kind="clock", voters=[1, 2, 3])
+        await group.execute(Clock.write())
+        await client.admin.set_voters("tenant", [3, 4, 5], timeout=60)
+        await sim.sleep(20)
+        moving, seen = asyncio.create_task(client.admin.set_voters("tenant", [1, 4, 5], timeout=60)), None
+        while seen is None:
+            await sim.sleep(0.05)
+            with contextlib.suppress(paxos.NotAvailable):
+                seen = await sim.node(1).group("tenant").read(Clock.times())
+        assert seen == after(await group.execute(Clock.write()), 0)
+        await moving
+
+    play(None, main, kinds={"clock": Clock}, nodes=5)
+
+
+def test_a_follower_asks_for_the_time_again_after_a_failure() -> None:
+    async def refuse(*_: object) -> None:
+        raise paxos.NotAvailable("the leader is busy")
+
+    async def main(sim: SimCluster) -> None:
+        begun = await sim.execute(Clock.write())
+        _, follower, _ = await roles(sim.node(1))
+        await sim.sleep(20)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr("paxos.node.cluster.extension.GroupHost.request_write_set", refuse)
+            node = await sim.deploy(follower)
+            await sim.sleep(3)
+        await sim.sleep(7)
+        assert await node.read(Clock.times()) == after(begun, 30)
 
     play(Clock, main)
 
