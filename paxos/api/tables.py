@@ -124,7 +124,7 @@ class _Pages:
         self._tables, self._name, self._table = tables, name, tables._table_of(name)
         self._bounds, self._limit, self._fetch = bounds, limit, _Pages._at_moment
         self._moment: Moment = None
-        self._has_ended = False
+        self._has_ended, self._last = False, list[Any]()
         if isinstance(after, Row):
             if after.table != self._table or (self._table != name and after.index_key is None):
                 raise InvalidValue(f"after= needs a row that was read from {name}, or a key")
@@ -133,7 +133,7 @@ class _Pages:
             bounds["after"] = after
 
     def _pass(self, row: Row) -> None:
-        self._bounds["after"] = row.key if self._table == self._name else row.index_key
+        self._bounds["after"], self._last = (row.key, []) if self._table == self._name else (row.index_key, [row.key])
 
     def go_back(self, row: Row) -> bool:
         """Lets the next part begin after this row of the last one. Returns False if there is no next part."""
@@ -161,7 +161,7 @@ class _Pages:
     async def _at_moment(self) -> list[Row]:
         tables, reader = self._tables, _reader_of(self._tables._machine_class, self._name)
         encoding, recorded = reader.known
-        call = "page_at", self._name, self._bounds, self._limit, self._moment, encoding
+        call = "page_at", self._name, self._bounds, self._limit, self._moment, encoding, self._last
         page = (
             await tables._find(*call, consistency="linearizable" if self._moment is None else "stale")
             or await tables._read(*call, True, consistency="stale")  # the node with the pin may have refused a row

@@ -267,12 +267,13 @@ def page(machine: object, table: str, index: str, bounds: dict[str, Any], limit:
 
 def page_at(
     machine: Any, table: str, index: str, bounds: dict[str, Any], limit: int | None, moment: Moment, encoding: bytes,
-    lenient: bool,
+    last: list[Any], lenient: bool,
 ) -> tuple[list[bytes], list[Found], bytes, Moment] | None:  # fmt: skip
     """Returns the next of ``limit`` rows at a moment, or None if this node cannot show that moment.
 
     The rows come as stored bytes if the caller's ``encoding`` is that of this node, and otherwise decoded. Then come the recorded
     schema, if it may help the caller to the encoding, and the moment for the next call. That is None after the last row.
+    If the range of an index follows a row, ``last`` has the key of that row in its table.
     """
     part, pins, state = _table(machine, table), pins_of(machine), TRANSACTIONS[id(machine)].hidden
     mapping, present = part.sorted_by(index), part.present(index)
@@ -282,9 +283,9 @@ def page_at(
     lags = isinstance(moment, int) and machine.paxos.instance < moment
     if lags or (pin and not rows and not pin.startswith(checksum)):
         return None
-    stored, has_more = stored_page(
-        mapping, bounds, rows or present, min(limit or MOST_PAGE_ROWS, MOST_PAGE_ROWS), PAGE_BYTES
-    )
+    after_row = part.encoded(last[0]) if last and part.store.specs[index].unique else None
+    most_rows = min(limit or MOST_PAGE_ROWS, MOST_PAGE_ROWS)
+    stored, has_more = stored_page(mapping, bounds, rows or present, most_rows, PAGE_BYTES, after_row=after_row)
     own_encoding = encoding_of(type(machine), state.recorded, keys)
     is_known = bool(own_encoding) and encoding == own_encoding
     recorded = state.recorded if moment is None and own_encoding and not is_known else b""

@@ -221,11 +221,10 @@ class _Range[T]:
         if head:
             self._low, self._high = overlap(self._low, self._high, head, end_of(head))
         if after is not None:
-            self._follow(after)
+            self._follow(*mapping._span(after))
 
-    def _follow(self, key: object) -> None:
-        """Keeps only the keys that follow this one."""
-        first, end = self._mapping._span(key)
+    def _follow(self, first: bytes, end: bytes | None) -> None:
+        """Keeps only the keys that follow the key with this span."""
         # Without an end, no key follows.
         rest = (b"", first) if self._reverse else (end or first, None if end else first)
         if self._order is None:
@@ -269,17 +268,19 @@ class _Range[T]:
 
 def stored_page(
     mapping: SortedMapping[Any, Any], bounds: dict[str, Any], rows: list[Rows], most_rows: int, most_bytes: int, *,
-    by_name: bool = False,
+    by_name: bool = False, after_row: bytes | None = None,
 ) -> tuple[list[bytes], bool]:  # fmt: skip
     """Returns the first rows of a range, each as its entry (if any), its key and its bytes. Also says whether more follow.
 
     ``rows`` has the rows of the table, and the entries of an index. In ``bounds``, ``after=None`` means the key None.
+    ``after_row`` is the encoded key of that row of a unique index, where new time zone rules can give two rows one key.
     """
     view = mapping.keys(**{name: each for name, each in bounds.items() if name != "after"})
     if by_name:
         view._order = None
     if "after" in bounds:
-        view._follow(bounds["after"])
+        first, end = mapping._span(bounds["after"])
+        view._follow(*(first, end) if after_row is None else (first + after_row, first + after_row + b"\0"))
     bool(view)  # an index refuses a range that could miss a row
     return page_of(rows, view._low, view._high, view._reverse, view._stop, view._order, most_rows, most_bytes)
 

@@ -95,7 +95,9 @@ def test_a_row_does_not_lose_a_value_by_becoming_a_part_of_an_attribute() -> Non
 @pytest.mark.parametrize(
     ("code", "expected"), [("", "1a 2b 3"), ("t[1] = Order(n=7)", "7a 2b 3"), ("u[1] = t.pop(1)", "2b 3 1a")]
 )
-def test_a_frozen_row_may_be_a_part_of_another_while_a_row_keeps_its_values(code: str, expected: str, room: int) -> None:
+def test_a_frozen_row_may_be_a_part_of_another_while_a_row_keeps_its_values(
+    code: str, expected: str, room: int
+) -> None:
     assert coupons(after(f"self.boxes[0] = [t[1]]; {code}", FROZEN[0], room)) == expected
 
 

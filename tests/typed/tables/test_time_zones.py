@@ -169,6 +169,11 @@ def test_rows_that_new_rules_bring_to_one_moment_both_stay(sim_cluster: Any) -> 
         await fail_over(world)
         await world.execute(Agenda.book({3: 12}, "own"), timeout=30)
         assert await world.nodes[0].read(Agenda.hours(at(0), at(23))) == [7, 9, 12]
+        for reverse, keys in (False, [1, 2, 3]), (True, [3, 2, 1]):
+            tables, rows = world.nodes[0].tables(Agenda), list[paxos.Row]()
+            while page := await tables.page("by_start", after=rows[-1] if rows else None, limit=1, reverse=reverse):
+                rows += page
+            assert [row.key for row in rows] == keys
         await world.execute(Agenda.book({2: 10}, "own"))
         assert await world.nodes[0].read(Agenda.unfound()) == []
 
