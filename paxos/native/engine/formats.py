@@ -8,6 +8,6 @@ nothing to go back to. It raises the format by itself, as soon as a call needs t
 
 from typing import Final
 
-#: The oldest and the newest format that this build knows. docs/reference/compatibility.md says what each one adds.
+#: The oldest and the newest format that this build knows. Format 6 adds no record: see ``group_names.ANY_NAME_FORMAT``.
 OLDEST_FORMAT: Final = 5
-NEWEST_FORMAT: Final = 7
+NEWEST_FORMAT: Final = 6
