@@ -43,8 +43,11 @@ class _Descriptor[**P, R](Declaration, MethodOrMaker):
 
     def _maker(self, owner: type) -> Callable[..., Any]:
         """Returns the function that makes a typed value, for calls such as ``Bank.transfer("alice", "bob", 10)``."""
-        name = next(name for base in owner.__mro__ for name, found in vars(base).items() if found is self)
-        return rules_of(owner).method(name).maker(self._makes, "" if self.is_query else caller_name(names_of(owner)))
+        base, name = next((base, name) for base in owner.__mro__ for name, found in vars(base).items() if found is self)
+        # Nodes recognise the urgent calls of recipes by their first bytes. These calls carry no rows.
+        is_urgent = any(each.startswith(f"{name}(".encode()) for each in vars(base).get("_paxos_urgent", ()))
+        caller = "" if self.is_query or is_urgent else caller_name(names_of(owner))
+        return rules_of(owner).method(name).maker(self._makes, caller)
 
     def _bound(self, machine: object) -> object:
         if ANSWERING and not self.is_query and id(machine) in ANSWERING:
