@@ -105,9 +105,12 @@ class GroupContext(Context):
     def share(self, machines: Mapping[int, object], stamp: Callable[[], bytes]) -> None:
         """Gives each state machine its context. ``stamp()`` identifies the last timestamp, and is unique to this group."""
         self._stamp = stamp
-        #: Whether typed classes draw from the operating system. Each node sets it, unless it is simulated.
+        #: Whether typed classes draw from the operating system. Simulated nodes do not.
         self.is_random = False
         self._views = [attach(machine, _View(self, id_) if id_ else self) for id_, machine in machines.items()]
+
+    def draw_from_system(self) -> None:
+        self.is_random = True
 
     def send_events_to(self, record: Callable[[int, bytes, bytes], None]) -> None:
         """Sets the method that gets each event of a state machine of bytes, after the id of that state machine."""

@@ -241,6 +241,7 @@ class _GroupBuilder:
         self._kinds = kinds
         self._alarms = alarms
         self._scheduler = scheduler
+        self.unmade: set[int] = set()
         self._sizes = StoredSizes()
         self._busy_leaders = BusyLeaders(run_queue.waiting)
         files = platform.engine.group(0).files()
@@ -283,8 +284,12 @@ class _GroupBuilder:
         guard = Guard(alarms, platform.strict)
 
         # The user's state machines. `Machines` adds the library's own replicated state to them.
-        with decimal_for_init(self._kinds.decimal_context):
-            by_id = self._kinds.make(id_, kind, factory)
+        try:
+            with decimal_for_init(self._kinds.decimal_context):
+                by_id = self._kinds.make(id_, kind, factory)
+        except Exception:
+            self.unmade.add(id_)
+            raise
         last_applied = {number: machine.last_applied() for number, machine in by_id.items()}
         results = Results(by_id, options.results_revision if options.check_results else None, platform.engine.now)
         results.expect(self._shutdown_checksums.of(id_), engine.recovered().chosen)
@@ -364,7 +369,8 @@ class _GroupBuilder:
         if extension is not None:
             of_node = platform.salt, platform.call_clock(extension), self._kinds.decimal_context, self._run_queue
             group.lead_with(extension.new_leader_work(GroupHost(group), engine, applier, proposals, *of_node))
-            group.agreed.context.is_random = not platform.simulated
+            if not platform.simulated:
+                group.agreed.context.draw_from_system()
         self._shutdown_checksums.watch(group)
         if self._backlog is not None:
             self._backlog.watch(group)

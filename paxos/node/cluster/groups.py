@@ -58,6 +58,9 @@ class TableChanges:
 class Builder(Protocol):
     """Returns groups that are not started yet."""
 
+    #: The ids of the groups for which the user's factory has raised.
+    unmade: set[int]
+
     def named(self, row: GroupRow) -> GroupRuntime: ...
     def stand_in(self, row: GroupRow) -> GroupRuntime: ...
 
@@ -101,6 +104,7 @@ class Groups:
         self._unstarted: dict[int, GroupRow] = {}
         #: Why the state machine of a group could not be made, by id.
         self.failed: dict[int, BaseException] = {}
+        self.unmade = builder.unmade
         #: Why all groups have stopped: the table differs from that of other nodes. None: no difference is known.
         self.stopped_by: Diverged | None = None
         self._lock = threading.Lock()  # protects `running` and `failed`, which other threads use

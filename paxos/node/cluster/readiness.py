@@ -115,7 +115,7 @@ class Readiness:
                 return UnreadyReason(f"the first group has not recorded the schema of {kind_title(kind)}")
         broken = classes.checksums().keys() - classes.own.keys()  # the kinds whose factories have raised
         for row in filter(None, map(self._groups.table.rows.get, [*self._groups.failed])):
-            if row.kind in broken or row.kind in classes.own:  # a factory may raise for only some of its groups
+            if row.kind in broken or row.id in self._groups.unmade:  # a factory may raise for only some of its groups
                 text = f"this node cannot make the class of {kind_title(row.kind)}: see the log"
                 return UnreadyReason(text, text)
         if not any(checksums) and not broken:  # at most the first group is typed: its kind is the empty string
