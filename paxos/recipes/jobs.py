@@ -116,10 +116,10 @@ class _JobQueue:
     calls: int = 1  # how many waiting workers the last round has woken
     places: int = 0
 
-    def next_place(self, *, first: bool = False) -> int:
-        """Returns a place behind all others. With ``first``, it is only behind the others that were ``first``."""
+    def next_place(self) -> int:
+        """Returns a place behind all others. Its negative is before all untried jobs."""
         self.places += 1
-        return self.places - (1 << 62) if first else self.places
+        return self.places
 
 
 def _timer_of(id_: int) -> _Timer:
@@ -299,7 +299,7 @@ class JobMachine[T = Any](Recipe):
         self._offer(id_, delay)
         return id_
 
-    def _offer(self, id_: int, delay: float, *, first: bool = False) -> None:
+    def _offer(self, id_: int, delay: float, *, first: bool = False, returns: bool = False) -> None:
         """Makes a job ready after ``delay`` seconds. The job is new, or it was detached."""
         job = self._jobs[id_]
         queue = self._job_queue(name := job.queue)
@@ -307,7 +307,8 @@ class JobMachine[T = Any](Recipe):
             queue.delayed += 1
             self._plan_job_timer(_timer_of(id_), self.paxos.steady + delay)
             return
-        job.place = queue.next_place(first=first)
+        place = queue.next_place()
+        job.place = -place if first else place - (1 << 62) if returns else place  # returning jobs keep their order
         self._ready_jobs[name, job.place] = id_
         queue.ready += 1
         if queue.ready == 1:
@@ -348,7 +349,7 @@ class JobMachine[T = Any](Recipe):
             self._dead_jobs[job.queue, job.place] = id_
             queue.dead += 1
         else:
-            self._offer(id_, delay, first=delay > 0 and job.attempts < PREFERRED_ATTEMPTS)
+            self._offer(id_, delay, returns=delay > 0 and job.attempts < PREFERRED_ATTEMPTS)
 
     # -- the wait list
 
@@ -412,4 +413,4 @@ class JobMachine[T = Any](Recipe):
             elif self._jobs[id_ := int(key)].ticket is not None:
                 self._fail(id_, AT_ONCE_SECONDS, "the worker has not answered in time")
             else:
-                self._offer(id_, 0, first=0 < self._detach(id_).attempts < PREFERRED_ATTEMPTS)
+                self._offer(id_, 0, returns=0 < self._detach(id_).attempts < PREFERRED_ATTEMPTS)

@@ -8,9 +8,11 @@ import inspect
 import sys
 import textwrap
 from collections.abc import Iterator
+from contextlib import nullcontext
 from pathlib import Path
 from types import FrameType
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -19,13 +21,15 @@ from compatibility.recipes import RECIPES, Player, drawn, interface, load, metho
 from compatibility.versions import ROLLING
 from next_release import next_counter
 from paxos.group.system.recorded_schemas import RecordedSchema, RecordedSchemas
-from paxos.recipes import Job
+from paxos.recipes import Job, jobs
 from paxos.recipes.base import Recipe
 from paxos.recipes.outbox import effect_id
 from paxos.typed.releases.schema import Schema
 
 #: Only the code of a subclass reaches the statements that begin like this.
 OUT_OF_REACH = "return math.inf"
+#: These releases choose another place for a job that comes back. Each release hands out the jobs by the places that it finds.
+RETURNING_JOBS_GO_LAST = "12-5", "12-6"
 
 
 def differences(name: str, cls: Any) -> Iterator[str]:
@@ -45,10 +49,11 @@ def differences(name: str, cls: Any) -> Iterator[str]:
         for value in sorted({*then["constants"]} - {*now["constants"]}):
             yield f"the constant {value} of {release} is gone"
         player = Player(cls, then["state"])
-        for at, (step, checksum) in enumerate(recorded.steps):
-            if player.play(step) != checksum:
-                yield f"step {at} ({step.name}) has another effect than in {release}"
-                break
+        with patch.object(jobs, "PREFERRED_ATTEMPTS", 0) if release in RETURNING_JOBS_GO_LAST else nullcontext():
+            for at, (step, checksum) in enumerate(recorded.steps):
+                if player.play(step) != checksum:
+                    yield f"step {at} ({step.name}) has another effect than in {release}"
+                    break
 
 
 def reached_lines() -> set[tuple[str, int]]:
