@@ -29,10 +29,7 @@ def _refuse_newer_archive(recovery: Recovery) -> None:
         return
     try:
         if not has_cluster(archive, id_):
-            click.echo(
-                "the archive has nothing of this cluster. If it is not mounted, it may have later writes", err=True
-            )
-            return
+            raise RecoveryRefused("the archive has nothing of this cluster. Perhaps it is not mounted")
         catalog = Catalog(archive, id_, silent)
     except PaxosError as error:
         raise RecoveryRefused(

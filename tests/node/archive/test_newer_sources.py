@@ -167,10 +167,10 @@ def test_a_recovery_ignores_no_later_writes_in_the_archive(
     assert group in capsys.readouterr().err
     assert status_of(f"{recover} {tmp_path}/stale --accept-loss", tmp_path) == 0
     assert status_of(f"{recover} {tmp_path}/data", tmp_path) == 0
-    assert "not mounted" not in capsys.readouterr().err
     shutil.rmtree(tmp_path / "archive")
-    assert status_of(f"{recover} {tmp_path}/stale", tmp_path) == 0
+    assert status_of(f"{recover} {tmp_path}/stale", tmp_path) == 1
     assert "not mounted" in capsys.readouterr().err
+    assert status_of(f"{recover} {tmp_path}/stale --accept-loss", tmp_path) == 0
 
 
 @pytest.mark.parametrize("has_secret", [False, True])
