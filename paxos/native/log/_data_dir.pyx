@@ -147,7 +147,9 @@ cdef class DataDir:
         for name in sorted(self.names(), reverse=True):
             if name.startswith("spare-") or segment_number(name) is not None:
                 with suppress(OSError), open(self.where(name), "r+b", buffering=0) as file:     # recovery reports the error
-                    own_blocks(file.fileno(), self.size(name))
+                    before = os.fstat(file.fileno())
+                    own_blocks(file.fileno(), before.st_size)
+                    os.utime(file.fileno(), ns=(before.st_atime_ns, before.st_mtime_ns))        # no byte has changed
 
     def _open_log(self):
         make_directories(self.log)
