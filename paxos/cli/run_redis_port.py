@@ -10,12 +10,13 @@ import paxos
 from paxos.cli.run_process import WATCH_EVERY_SECONDS, raise_file_limit
 from paxos.cli.run_settings import REDIS, RedisSettings, RunSettings
 from paxos.cli.run_systemd import notify_started
-from paxos.config import DEFAULTS, listen, own_name_known, parse_address, reachable_from
+from paxos.config import DEFAULTS, own_name_known, parse_address, reachable_from
 from paxos.kv import KvServer
 from paxos.kv.access import RedisGate
 from paxos.kv.cluster import offer_address
 from paxos.kv.memory import lower_memory_limit
 from paxos.kv.server import MAX_CLIENTS
+from paxos.listening import listen
 from paxos.remote.server.budgets import Share, connections_for
 
 logger = logging.getLogger("paxos")

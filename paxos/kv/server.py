@@ -14,7 +14,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from paxos import Access, ConfigError, Consistency, NotAvailable, PaxosError, UnknownGroup
-from paxos.config import DEFAULTS, listening_socket
+from paxos.config import DEFAULTS
 from paxos.kv.access import RedisGate
 from paxos.kv.batcher import Batcher, error_reply
 from paxos.kv.client_state import Session
@@ -22,6 +22,7 @@ from paxos.kv.connection import Clients, KvConnection
 from paxos.kv.info import Usage, info_text
 from paxos.kv.resp_replies import OK, Reply
 from paxos.kv.values import OP_MEMORY, encode_bare
+from paxos.listening import listening_socket
 from paxos.remote.server.permits import status_without_data
 from paxos.remote.server.users import User
 

@@ -29,12 +29,13 @@ from typing import Final
 import msgspec
 
 from paxos.alarm import text_of_peer
-from paxos.config import Options, address_text, listen, parse_address, reachable_from
+from paxos.config import Options, address_text, parse_address, reachable_from
 from paxos.errors import ChangeRefused, ConfigError, StorageError, WrongDirectory
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.members.member_table import Members, MembershipTable, member_address
 from paxos.group.tasks.messages import Addresses, AskAddresses, JoinAnswer, decode
 from paxos.group.tasks.runner import Signal
+from paxos.listening import listen
 from paxos.logger import logger
 from paxos.native.engine.known_members import cluster_token_of, copy_in, newest, owner_of
 from paxos.native.log._data_dir import DataDir, sync_directory

@@ -25,7 +25,6 @@ from paxos.config import (
     Tuning,
     address_text,
     doubts,
-    only_loopback,
     own_addresses,
     parse_address,
     parse_cluster,
@@ -36,6 +35,7 @@ from paxos.group.checkpoints.schedule import CheckpointPolicy
 from paxos.group.system.folders import SET_ASIDE
 from paxos.group.system.shared_folders import shared_folders
 from paxos.group.tasks.retry import Retry
+from paxos.listening import only_loopback
 from paxos.machine.statemachine import StateMachine
 from paxos.native.log._segments import LogStore
 from paxos.native.network._join_request import ask

@@ -10,7 +10,7 @@ import paxos
 from commands import complaint, printed, shows
 from paxos.cli import main
 from paxos.cli.params import parse_cluster
-from paxos.config import listen
+from paxos.listening import listen
 
 GOOD = ["run", "--node-id", "1", "--cluster", "1=127.0.0.1:1", "--path", "nowhere"]
 

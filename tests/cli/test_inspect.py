@@ -338,7 +338,7 @@ def test_a_log_whose_beginning_is_gone(tmp_path: Path, tool: Tool, monkeypatch: 
                 nonlocal count
                 before = (await node.status()).first_instance
                 while (await node.status()).first_instance == before:
-                    await node.execute(OldShop.add("x" * 100_000, 1))
+                    await node.execute(OldShop.add("x" * 60_000, 1))
                     await node.admin.checkpoint()
                     count += 1
                 await node.execute(OldShop.add("last", count))

@@ -157,6 +157,7 @@ def end_tasks() -> None:
 
 def no_checkpoints(*parts: object) -> Mock:
     answers = {"open.return_value": 0, "retention.newest": None, "extra_budget.return_value": 0}
+    answers["retention.is_archived"] = False
     return Mock(newest=0, running_or_postponed=False, has_timed_policy=False, unapplied=Mock(size=0), **answers)
 
 

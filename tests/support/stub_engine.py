@@ -21,6 +21,9 @@ class StubEngine:
     def set_wall_clock(self, offset: int) -> None:
         """The stub makes no stamps."""
 
+    def majority_wall_offset(self) -> int:
+        return 0
+
     def new_meter(self) -> Meter:
         return Meter()
 

@@ -26,7 +26,8 @@ from paxos.native.engine._state cimport Host
 from paxos.native.protocol._bootstrap cimport STATE_BOOTSTRAPPED, STATE_EMPTY
 from paxos.native.protocol._types cimport Membership, xzalloc
 
-from paxos.config import address_text, doubts, listen, own_addresses, parse_address, reachable_from
+from paxos.config import address_text, doubts, own_addresses, parse_address, reachable_from
+from paxos.listening import listen
 from paxos.errors import ConfigError, NodeClosed
 from paxos.native.protocol.cluster_tokens import new_cluster_token
 

@@ -14,8 +14,9 @@ from typing import Any, Final
 
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 
-from paxos.config import listen, parse_address
+from paxos.config import parse_address
 from paxos.group.tasks.loop_thread import LoopThread
+from paxos.listening import listen
 from paxos.logger import logger
 from paxos.node.node_runtime import RUNTIMES
 from paxos.remote.metrics.collector import Collector

@@ -13,8 +13,8 @@ import threading
 from contextlib import suppress
 from typing import Final
 
-from paxos.config import listen
 from paxos.errors import ConfigError, NotAvailable
+from paxos.listening import listen
 from paxos.native.log._data_dir import make_directories
 from paxos.node.mounts import check_mount
 from paxos.remote.rpc.addresses import parse_endpoint

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from paxos.config import BACKLOG_CONNECTIONS
+from paxos.listening import BACKLOG_CONNECTIONS
 from paxos.logger import logger
 from paxos.syscalls import keep_alive
 

@@ -61,6 +61,11 @@ class _Lacked(threading.local):
         if len(self.fields) > _MOST_LACKED_NAMES:
             raise Unknown(f"the classes of the caller differ in more than {_MOST_LACKED_NAMES} fields")
 
+    def omit(self, fields: list[Any]) -> set[tuple[type, str]]:
+        """Returns what ``fields`` must have for these to count."""
+        self.omitted = fields
+        return {HAS_OMITTED} if fields else set()
+
 
 LACKED: Final = _Lacked()
 HAS_OMITTED: Final = object, ""

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from paxos.typed._calls import CallPlan
 from paxos.typed.codec.annotations import ITEMS
 from paxos.typed.codec.caching import cached
-from paxos.typed.codec.call_codec import HAS_OMITTED, LACKED
+from paxos.typed.codec.call_codec import LACKED
 from paxos.typed.codec.classes import EXTRA
 from paxos.typed.codec.containers import DICTS
 from paxos.typed.methods import CALLER_MARK
@@ -45,10 +45,10 @@ def old_caller(owner: type, machine: int, description: str) -> OldCallers:
 def _omitted(lacked: list[tuple[type, str]], plan: CallPlan, values: list[object]) -> Lacked:
     defaults = {name: each.default for name, each in plan.method.signature.parameters.items() if name not in plan.names}
     dicts = [each for each in parts_in([*values, *defaults.values()]) if isinstance(each, DICTS)]
-    LACKED.omitted = found = []
+    found = []
     for cls, name in lacked:
         if name in defaults:
             found.append(Omitted(cls, name, defaults[name]))
         elif name not in plan.names and any(name not in each for each in dicts):
             found.append(Omitted(cls, name, default_of(cls, name)))
-    return {HAS_OMITTED} if found else set()
+    return LACKED.omit(found)

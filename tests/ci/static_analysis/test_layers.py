@@ -186,6 +186,7 @@ FOR_CLI = {
     *(f"paxos.{name}" for name in (*ON_TOP, "__version__", "errors", "config", "metrics", "offline", "testing")),
     "paxos.alarm",  # for the list in `paxos help`
     "paxos.logger.indented",  # `paxos run` also writes the records of other loggers
+    "paxos.listening.listen",  # the port for Redis opens before its node
     "paxos.syscalls",  # no other module may make these system calls
     "paxos.group.tasks.children",
     "paxos.group.tasks.garbage",  # only the command line owns its process

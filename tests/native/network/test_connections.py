@@ -311,7 +311,7 @@ def test_a_refusal_right_after_the_hello_is_logged_even_if_the_peer_sends_nothin
             s.send(answer + refusal, socket.MSG_MORE)
             s.shutdown(socket.SHUT_WR)
             assert s.recv(1) == b"", "the node closes the connection"
-        c.until(lambda: "node 2 refused this node: node 1 is not a member?ERROR a line" in c.logs(1))
+        c.until(lambda: r"node 2 refused this node: node 1 is not a member\nERROR a line" in c.logs(1))
 
 
 def test_a_node_accepts_connections_without_free_descriptors(tmp_path: Path) -> None:

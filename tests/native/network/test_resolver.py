@@ -413,7 +413,7 @@ def test_refusals_by_another_cluster_do_not_prove_a_removal(c: Engines) -> None:
                 s.sendall(frame(REFUSE, struct.pack("<II", 3, len(text)) + text, sender=node))
                 s.settimeout(PATIENCE_SECONDS)
                 assert s.recv(1) == b""
-        told = f"node {node} refused this node: node 3 is not a member of?[2J?this cluster"
+        told = rf"node {node} refused this node: node 3 is not a member of\x1b[2J\nthis cluster"
         c.until(lambda told=told: told in c.logs(3))  # type: ignore[misc]
     status = c.running[3].group(0).status()
     assert (status.replaced, status.votes) == (False, True)

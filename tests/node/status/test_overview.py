@@ -234,7 +234,7 @@ async def test_the_texts_of_another_node_cannot_change_a_terminal(sim: SimCluste
     )
     runtime(sim, 2).first.peers.receive(1, encode(forged))
     shown = msgspec.json.encode(take_overview(runtime(sim, 2), 0))
-    assert (b"?[2J" in shown, b"\\u001b" in shown) == (True, False)
+    assert (rb"\\x1b[2J" in shown, b"\\u001b" in shown) == (True, False)
 
 
 @simulated

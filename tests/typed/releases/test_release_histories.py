@@ -1,7 +1,7 @@
 """Generated histories of releases in a cluster, against a model of the pages (rules 84, 85, 89 and 90).
 
 They have canaries, rollbacks, drops, restored groups and old callers. Each deployment is rehearsed first.
-``PAXOS_HISTORIES`` has the first seeds of the nightly test, which plays 100 histories from each.
+``HISTORY_SEEDS`` has the first seeds of the nightly test, which plays 100 histories from each.
 """
 
 import copy
@@ -403,7 +403,7 @@ def test_a_history_changes_no_value_silently(seed: int, caplog: pytest.LogCaptur
 
 
 @pytest.mark.timeout(3600)
-@pytest.mark.parametrize("first", nightly(*map(int, os.environ.get("PAXOS_HISTORIES", "200 300").split())))
+@pytest.mark.parametrize("first", nightly(*map(int, os.environ.get("HISTORY_SEEDS", "200 300").split())))
 def test_many_histories_reach_each_verdict(first: int, caplog: pytest.LogCaptureFixture) -> None:
     assert play(range(first, first + 100), caplog).keys() == {
         "accepted", "lacks the stored name", "again, so that", "has no default there", "withdrawn release",
