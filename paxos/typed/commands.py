@@ -43,9 +43,10 @@ class _Descriptor[**P, R](Declaration, MethodOrMaker):
 
     def _maker(self, owner: type) -> Callable[..., Any]:
         """Returns the function that makes a typed value, for calls such as ``Bank.transfer("alice", "bob", 10)``."""
-        base, name = next((base, name) for base in owner.__mro__ for name, found in vars(base).items() if found is self)
-        # Nodes recognise the urgent calls of recipes by their first bytes. These calls carry no rows.
-        is_urgent = any(each.startswith(f"{name}(".encode()) for each in vars(base).get("_paxos_urgent", ()))
+        name = next(name for base in owner.__mro__ for name, found in vars(base).items() if found is self)
+        # Nodes recognise the urgent calls of recipes by their first bytes, also if a subclass overrides them. They carry no rows.
+        urgent = [each for base in owner.__mro__ for each in vars(base).get("_paxos_urgent", ())]
+        is_urgent = any(each.startswith(f"{name}(".encode()) for each in urgent)
         caller = "" if self.is_query or is_urgent else caller_name(names_of(owner))
         return rules_of(owner).method(name).maker(self._makes, caller)
 

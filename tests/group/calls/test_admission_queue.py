@@ -6,7 +6,7 @@ import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any
+from typing import Any, override
 from unittest import mock
 
 import pytest
@@ -319,6 +319,26 @@ def test_a_lease_overtakes_what_has_reached_the_leader_before_its_cost_was_known
             assert kinds(await scene.together(110, 0.04)) == {"result": 100, "Overloaded": 10}
 
     play(story, how, max_pending=100)
+
+
+class OwnRenewal(Workshop):
+    @override
+    @paxos.command
+    def renew(self, name: str, token: int) -> bool:
+        return super().renew(name, token)
+
+
+@pytest.mark.parametrize("how", ["node", "client"])
+def test_load_refuses_no_renewal_that_a_subclass_overrides(how: str) -> None:
+    async def story(scene: Scene) -> None:
+        flood = asyncio.ensure_future(scene.flood(10, 0.04, 8, 4))
+        await asyncio.sleep(3)
+        assert type((await scene.call(0, 0.5)).error) is paxos.Overloaded
+        assert not await scene.caller.execute(OwnRenewal.renew("nightly", 1), timeout=0.5)
+        await flood
+
+    with mock.patch("workshop.Workshop", OwnRenewal):
+        play(story, how)
 
 
 def test_abandon_overtakes_what_has_reached_the_leader_before_its_cost_was_known() -> None:
