@@ -473,11 +473,15 @@ cdef Py_ssize_t _end_of_names(bytes call, Py_ssize_t at, bint has_commas) noexce
 
 
 def first_without_head(values):
-    cdef bytes call
-    cdef Py_ssize_t at
+    cdef bytes call, checked = None
+    cdef Py_ssize_t at, end = 0
     for value in values:
         call = value if type(value) is bytes else bytes(memoryview(value))
+        if checked is not None and len(call) > end and memcmp(<char *>call, <char *>checked, <size_t>end + 1) == 0:
+            continue        # it has the head of the last one
         at = _end_of_names(call, 0, False)
-        if at == 0 or not call.startswith(b"(", at) or not call.startswith(b")", _end_of_names(call, at + 1, True)):
+        end = _end_of_names(call, at + 1, True)
+        if at == 0 or not call.startswith(b"(", at) or not call.startswith(b")", end):
             return value
+        checked = call
     return None

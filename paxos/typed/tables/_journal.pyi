@@ -28,7 +28,8 @@ class Sections:
     def apply_changes(self, changes: bytes, emit: Callable[[bytes, bytes], object]) -> None:
         """Changes the sections in place, and then gives each event to ``emit``. After a ValueError, a part may be applied.
 
-        A subclass defines ``_lay_out(layout)`` and ``_show_attributes(stored_names)``.
+        A subclass defines ``_lay_out(layout)`` and ``_show_attributes(stored_names)``. If its ``_dated`` has an index,
+        ``_meets_zones(changes)`` comes first, and says whether ``_follow_zones()`` must come last.
         """
 
 @final

@@ -91,6 +91,7 @@ cdef class Sections:
         cdef bint are_attributes = False
         cdef list events = []
         cdef dict assigned = {}
+        cdef bint meets_zones = bool(self._dated) and self._meets_zones(changes)
         while at < end:
             kind = at[0]
             at += 1
@@ -127,6 +128,8 @@ cdef class Sections:
             self._show_attributes(assigned)
         for key, value in events:
             emit(key, value)
+        if meets_zones:
+            self._follow_zones()
 
 
 @cython.final

@@ -75,19 +75,20 @@ class AppliedState(Sections, StateMachine):
         """Names an attribute that the object cannot read on this machine, or returns ""."""
         return "" if self._shown is None else next(iter(self._shown.failures.values()), "")
 
-    def apply_changes(self, changes: bytes, emit: Callable[[bytes, bytes], object]) -> None:
-        if not (self._dated and self.is_shown and (self.own_entries or ZONED.search(changes))):
-            Sections.apply_changes(self, changes, emit)
-            return
+    # -- apply_changes() calls these methods
+
+    def _meets_zones(self, changes: bytes) -> bool:
+        if not (self.is_shown and (self.own_entries or ZONED.search(changes))):
+            return False
         if len(self.own_entries) < len(self._dated) and ZONED.search(changes):
             for index in self._dated:
                 if index not in self.own_entries:  # no row has had a zone so far
                     self.own_entries[index] = OwnEntries(self._state, index, None)
-        Sections.apply_changes(self, changes, emit)
+        return True
+
+    def _follow_zones(self) -> None:
         if self.is_shown and any([each.follow() for each in self.own_entries.values()]):
             self.is_shown = False  # the caller shows the state again, with the other entries
-
-    # -- apply_changes() calls these methods
 
     def _lay_out(self, layout: bytes) -> None:
         self._hold(self.present().laid_out(layout))
