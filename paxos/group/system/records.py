@@ -297,7 +297,7 @@ class WriteSet(msgspec.Struct, array_like=True, gc=False):
     seen: SchemasSeen | None = None
     """Set in the first write set of a group, and in each write set with a schema step."""
     work: Work = {}
-    """Only admission control reads this."""
+    """For admission control, and for the time that long calls have taken. No state depends on it."""
 
     def encode(self) -> bytes:
         """Returns the bytes of the record."""

@@ -194,7 +194,8 @@ cdef class WriteSetLoop(QueuedWork):
         else:
             before = self._since
             self._since = self._now()
-            if self._since - before > MISSED_NS:        # this node may have been held up
+            if self._since - before > MISSED_NS:        # this node may have been held up, or the calls were long
+                self._since = max(before, self._since - sum([ns for _, ns in write_set.work.values()]))
                 self.check_time(defers_reads=True)
 
     @cython.final

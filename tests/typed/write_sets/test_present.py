@@ -7,14 +7,17 @@ from collections.abc import Callable, Coroutine
 from datetime import UTC, datetime, timedelta, timezone
 from pathlib import Path
 from typing import Any, override
+from unittest import mock
 from uuid import UUID
 
 import pytest
 
 import paxos
 from nodes import Cluster, story
+from paxos.node.cluster.extension import GroupHost
 from paxos.recipes import Dict, Queue
 from paxos.testing import SimCluster
+from paxos.testing.loop import take_time
 
 pytestmark = pytest.mark.slow
 
@@ -371,3 +374,23 @@ async def test_a_real_node_draws_from_the_system(tmp_path: Path, monkeypatch: py
         monkeypatch.setattr("paxos.machine.context.os", type("System", (), {"urandom": lambda _: next(seeds)}))
         draws = [[await node.execute(Clock.drawn()), await node.read(Clock.fresh())] for _ in range(3)]
         assert draws[0] == draws[2] != draws[1]
+
+
+class SlowClock(Clock):
+    @paxos.command
+    def think(self, seconds: float) -> None:
+        take_time(seconds)
+
+
+def test_a_follower_counts_the_time_of_a_long_command_and_need_not_ask_for_it() -> None:
+    async def work(sim: SimCluster) -> None:
+        await sim.node(1).execute(Clock.write())
+        leader, follower, _ = await roles(sim.node(1))
+        with mock.patch.object(GroupHost, "request_write_set") as ask:
+            await sim.node(leader).execute(SlowClock.think(3), timeout=30)
+            seen, _ = await sim.node(follower).read(Clock.times())
+            ask.assert_not_called()
+        steady, _ = await sim.node(leader).execute(Clock.write())
+        assert 0 <= steady - seen < 0.5
+
+    play(SlowClock, work)
