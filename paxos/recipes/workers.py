@@ -161,7 +161,7 @@ class Worker(Jobs):
 
     async def give_back(self, tickets: Sequence[str], *, unsure: bool) -> None:
         """Withdraws requests for jobs; see :meth:`JobMachine.void_ticket`."""
-        await self._clean_up(*[self._machine_class.void_ticket(self._name, each, unsure) for each in tickets])
+        await self._clean_up(*[self._machine_class.void_ticket(self._name, each, unsure) for each in reversed(tickets)])
 
     def _request(self, ticket: str, wait: bool) -> Command[Job[Any] | str | None]:
         return self._machine_class.take_job(self._name, ticket, self.rules.visibility, self.rules.attempts, wait)

@@ -127,7 +127,7 @@ def test_the_state_machine_follows_a_model(steps: list[tuple[str, str, int, int,
             model.void |= {name: model.now + TICKET_SECONDS} if unsure else {}
             if held is not None:
                 model.offer(held, 0).attempts -= 1
-                model.jobs[held].first = True
+                model.jobs = {held: model.jobs[held]} | model.jobs
         elif kind == "extend":
             assert machine.extend_job(name, seconds + 1) == bool(held and model.move(held, "taken", seconds + 1))
         elif kind == "nack":
