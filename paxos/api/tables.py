@@ -1,6 +1,7 @@
 """Reads and changes the rows of a typed class without its methods. :mod:`paxos.typed.table_calls` is the node's side."""
 
 from collections.abc import AsyncIterator, Iterable
+from contextlib import suppress
 from typing import Any, NamedTuple, Self
 
 from paxos.api.backend import GroupCalls, Unpicklable
@@ -162,11 +163,10 @@ class _Pages:
         tables, reader = self._tables, _reader_of(self._tables._machine_class, self._name)
         encoding, recorded = reader.known
         call = "page_at", self._name, self._bounds, self._limit, self._moment, encoding, self._last
-        page = (
-            await tables._find(*call, consistency="linearizable" if self._moment is None else "stale")
-            or await tables._read(*call, True, consistency="stale")  # the node with the pin may have refused a row
-            or await tables._find(*call)  # the client may have moved to a node that lags
-        )
+        page = await tables._find(*call, consistency="linearizable" if self._moment is None else "stale")
+        with suppress(VersionRefused):  # a refusal may have moved the client away from the node with the pin
+            page = page or await tables._read(*call, True, consistency="stale")
+        page = page or await tables._find(*call)  # the client may have moved to a node that lags
         if page is None:
             raise NotAvailable(
                 f"{self._name} has changed during this read, and no node has kept its earlier rows. The node has gone, or the "

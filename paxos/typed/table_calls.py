@@ -280,8 +280,10 @@ def page_at(
     keys = keys_text(part.store.key_type, part.store.specs.get(index))
     checksum = row_checksum(repr((table, index, keys, [each.checksum for each in present])).encode())
     rows = pins.rows_at(pin := moment if isinstance(moment, bytes) else b"")
-    lags = isinstance(moment, int) and machine.paxos.instance < moment
-    if lags or (pin and not rows and not pin.startswith(checksum)):
+    lacks_pin = pin and not rows and not pin.startswith(checksum)
+    if lacks_pin and lenient:  # only after a refusal does a client go on to its next node
+        raise VersionRefused(f"{table} has changed during this read, and this node lacks its earlier rows. Begin again")
+    if lacks_pin or (isinstance(moment, int) and machine.paxos.instance < moment):
         return None
     after_row = part.encoded(last[0]) if last and part.store.specs[index].unique else None
     most_rows = min(limit or MOST_PAGE_ROWS, MOST_PAGE_ROWS)
