@@ -226,8 +226,8 @@ class Node:
         self.background, self.lacks_memory = self, False
         # This host is closed, so it starts no task. The story, and not the node, asks for schema steps.
         host = SimpleNamespace(
-            id=0, state=SimpleNamespace(closed=True, name="", watch=bool), agreed=self.machines.agreed, tasks=self, alarms=self,
-            voters=(), watch=bool, transfer_leadership=self.poke,
+            id=0, state=SimpleNamespace(closed=True, serves=False, name="", watch=bool), agreed=self.machines.agreed,
+            tasks=self, alarms=self, voters=(), watch=bool, transfer_leadership=self.poke,
         )  # fmt: skip
         sender = WriteSetSender(self, self, id_)
         self.leader_work = WriteSetMaker(
