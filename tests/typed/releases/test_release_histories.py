@@ -403,7 +403,7 @@ def test_a_history_changes_no_value_silently(seed: int, caplog: pytest.LogCaptur
 
 
 @pytest.mark.timeout(3600)
-@pytest.mark.parametrize("first", nightly(*map(int, os.environ.get("HISTORY_SEEDS", "200 300").split())))
+@pytest.mark.parametrize("first", nightly(*map(int, os.environ.get("HISTORY_SEEDS", "81000 81100").split())))
 def test_many_histories_reach_each_verdict(first: int, caplog: pytest.LogCaptureFixture) -> None:
     assert play(range(first, first + 100), caplog).keys() == {
         "accepted", "lacks the stored name", "again, so that", "has no default there", "withdrawn release",
