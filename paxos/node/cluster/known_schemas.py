@@ -25,11 +25,10 @@ import contextlib
 import functools
 import logging
 import os
-import shlex
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from paxos.errors import ConfigError, PaxosError, SchemaDiffers, kind_title
+from paxos.errors import ConfigError, PaxosError, SchemaDiffers, kind_title, shell_command
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.members.member_table import node_names
 from paxos.group.system.agreed import FIRST
@@ -155,7 +154,7 @@ class KnownSchemas:
             return refusal
         path = os.path.dirname(self._first.engine.files().path)
         return SchemaDiffers(
-            f"{refusal}.\nOr DELETE the old values, and start again: paxos admin drop-data {shlex.join([*names, '--path', path])}"
+            f"{refusal}.\nOr DELETE the old values, and start again: {shell_command('paxos admin drop-data', *names, path=path)}"
         )
 
     # -- the verdict
