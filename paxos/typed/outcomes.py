@@ -55,7 +55,7 @@ class _ViewType(NamedTuple):
 
     cls: type[Any]
     content: type[list[Any] | dict[Any, Any]]
-    """What the node sends for a view."""
+    """The node sends the items of a view in this container."""
     rebuild: Callable[[Any], object]
     """Returns what the caller gets for that content."""
 

@@ -169,7 +169,7 @@ class Backlog:
         self.groups: dict[int, Tracked] = {}
         #: The groups with chosen values that cannot be restored from the archive yet.
         self.pending: dict[int, Tracked] = {}
-        #: What the archive had of each group that is not yet compared with the log. This node uploads none of these groups.
+        #: The archived coverage of each group whose log is not yet compared with it. This node uploads none of these groups.
         self.unchecked: dict[int, Coverage] = {}
 
     def watch(self, group: GroupRuntime) -> None:

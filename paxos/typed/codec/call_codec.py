@@ -62,7 +62,7 @@ class _Lacked(threading.local):
             raise Unknown(f"the classes of the caller differ in more than {_MOST_LACKED_NAMES} fields")
 
     def omit(self, fields: list[Any]) -> set[tuple[type, str]]:
-        """Returns what ``fields`` must have for these to count."""
+        """Notes the fields that a call omits. The caller must add the result to ``self.fields``."""
         self.omitted = fields
         return {HAS_OMITTED} if fields else set()
 
