@@ -58,3 +58,15 @@ def test_the_log_of_paxos_run_also_guards_the_records_of_other_loggers(capfd):
     output.handle(logging.makeLogRecord({"msg": FORGED, "levelno": logging.ERROR}))
     output.end()
     assert_stays_text(capfd.readouterr().err)
+
+
+def test_a_broken_str_in_a_record_is_left_to_the_handler(monkeypatch, capsys):
+    class Broken:
+        def __str__(self):
+            raise ZeroDivisionError
+
+    logger = logging.getLogger("paxos")
+    monkeypatch.setattr(logger, "handlers", [logging.StreamHandler()])
+    monkeypatch.setattr(logger, "propagate", False)
+    logger.error("failed: %s", Broken())
+    assert "ZeroDivisionError" in capsys.readouterr().err
