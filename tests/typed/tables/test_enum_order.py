@@ -1,6 +1,5 @@
 """Loops and ``after=`` meet the members of an enum in the order of ``sorted()``."""
 
-import dataclasses
 import enum
 import functools
 import itertools
@@ -9,7 +8,7 @@ from typing import Any
 
 import pytest
 
-import paxos
+from indexed_machine import machine_with
 from two_releases import machine_text, moved, releases
 
 
@@ -43,21 +42,6 @@ def place(key: Any) -> Any:
     if isinstance(key, tuple):
         return True, [*map(place, key)]
     return (False,) if key is None else (True, key.name if isinstance(key, Plain) else key)
-
-
-def machine_with(key: Any, *fields: Any, unique: bool = False) -> tuple[Any, Any]:
-    hints = dict(zip("ab", fields or [int], strict=False))
-    row = dataclasses.make_dataclass("Row", hints.items())
-
-    class Machine(paxos.Replicated):
-        rows: paxos.Table[key, row]
-        index = paxos.Index("rows", *hints, unique=unique)
-
-        @paxos.command
-        def run(self, code: Any) -> None:
-            code()
-
-    return Machine(), row
 
 
 def product(*parts: Any) -> list[Any]:

@@ -4,8 +4,9 @@ from typing import Any
 
 import pytest
 
+from indexed_machine import machine_with
 from paxos.typed.tables.key_order import KeyOrder
-from tests.typed.tables.test_enum_order import Level, machine_with, product
+from tests.typed.tables.test_enum_order import Level, product
 
 
 @pytest.mark.parametrize(

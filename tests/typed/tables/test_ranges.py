@@ -1,7 +1,6 @@
 """A range treats None as SQL does, and never orders the members of an enum."""
 
 import contextlib
-import dataclasses
 import enum
 import itertools
 import random
@@ -11,7 +10,7 @@ from typing import Any
 
 import pytest
 
-import paxos
+from indexed_machine import machine_with
 
 pytestmark = pytest.mark.slow
 
@@ -23,22 +22,6 @@ class Level(enum.IntEnum):
 
 
 WARN, WARNING, ERROR = Level
-
-
-def machine_with(key: Any, *fields: Any, unique: bool = False) -> tuple[Any, Any]:
-    """Returns a state machine with an index over all fields, and the class of its rows."""
-    hints = dict(zip("abc", fields or [int], strict=False))
-    row = dataclasses.make_dataclass("Row", hints.items())
-
-    class Machine(paxos.Replicated):
-        rows: paxos.Table[key, row]
-        index = paxos.Index("rows", *hints, unique=unique)
-
-        @paxos.command
-        def run(self, code: Any) -> None:
-            code()
-
-    return Machine(), row
 
 
 def flat(key: Any) -> tuple[Any, ...]:
