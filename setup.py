@@ -83,8 +83,7 @@ COUNTED = ["-O0", "-U_FORTIFY_SOURCE", "--coverage"]
 # compiles in 0.6 of the time. Their code runs seldom, or spends its time in Python and in the kernel.
 HOT = {
     "paxos": ("_core",),
-    "paxos/group": ("_run_queue",),
-    "paxos/group/calls": ("_batches", "_caller", "_reads"),
+    "paxos/group/calls": ("_batches", "_caller", "_reads", "_run_queue"),
     "paxos/group/system": ("_callers", "_keystore"),
     "paxos/group/tasks": ("_pending",),
     "paxos/remote/client": ("_collector",),

@@ -2,8 +2,7 @@
 
 The engine chooses the values; see `_core.pyx`. `GroupRuntime` hands the events of the engine to these parts:
 
-    calls         holds proposals and reads until they have their answers
-    _run_queue    decides which group runs its commands next. All groups of a node share it
+    calls         holds proposals and reads until they have their answers; its `_run_queue` gives the groups of a node their turns
     applying      applies the chosen instances, and recovers the state after a restart or after corruption
     system        holds the library's own replicated state, and routes each value to its state machine
     life_cycle    tracks whether the group runs, recovers, has failed, has diverged or was dropped

@@ -122,6 +122,7 @@ class GroupRuntime:
 
     def __post_init__(self) -> None:
         self.state.watch(self._on_state_change)
+        self.reads.on_turn = self._use_turn_of_reads
 
     @property
     def name(self) -> str:
@@ -286,7 +287,7 @@ class GroupRuntime:
         try:
             self._handle_event(event)
             self.checks.evaluate_objections()
-            self.reads.answer()
+            self.reads.answer_in_turn()
         except MemoryError as error:
             self.out_of_memory(error)
         finally:
@@ -370,7 +371,7 @@ class GroupRuntime:
         self.guard(notify, self)
         self.guard(self.checkpoints.start_postponed)
         self.handle((), notify, self.engine.now() + TURN_NS)
-        if self.leader_work.inbox:
+        if self.leader_work.inbox or self.reads.is_queued:
             self.engine.poke()  # only a turn of the node runs them
 
     def out_of_memory(self, error: MemoryError) -> None:
@@ -488,8 +489,15 @@ class GroupRuntime:
         if not self.applier.own_thread:  # on another thread, the digest of the state would run during the reads below
             self.checks.evaluate_objections()
         if not (self._events and self.reads.gives_way(self._events)):
-            self.reads.answer()
+            self.reads.answer_in_turn()
         self._time_out_overdue_calls()
+
+    def _use_turn_of_reads(self) -> None:
+        try:
+            if not self.applier.applying:
+                self._do_due_work()
+        except MemoryError as error:
+            self.out_of_memory(error)
 
     def _time_out_overdue_calls(self) -> None:
         now = self.engine.now()
@@ -602,6 +610,7 @@ class GroupRuntime:
         self.proposals.close()
         self.leader_work.follow_leader(0, 0)
         self.reads.end()
+        self.reads.on_turn = None
         self.publisher.end()
         if gone is not node_closed:  # the node keeps running, so nothing else wakes callers that await a leader
             self.leadership.observe(0, False)

@@ -26,13 +26,13 @@ from typing import TYPE_CHECKING
 
 from paxos.alarm import Alarms
 from paxos.config import Options, parse_address
-from paxos.group._run_queue import RunQueue
 from paxos.group.applying.applier import Applier
 from paxos.group.applying.deaths import Deaths
 from paxos.group.applying.fetcher import Fetcher
 from paxos.group.applying.group_recovery import GroupRecovery
 from paxos.group.applying.own_thread import StoringApplier, ThreadApplier
 from paxos.group.applying.repair import ReadGuard, Repair, state_scrubs
+from paxos.group.calls._run_queue import RunQueue
 from paxos.group.calls.large_values import LargeValueBudget
 from paxos.group.calls.proposals import Proposals, RequestProposals
 from paxos.group.calls.reads import Reads
@@ -323,7 +323,7 @@ class _GroupBuilder:
             by_id if applier.marked is None else {number: ReadGuard(each, applier) for number, each in by_id.items()}
         )
         reads = Reads(
-            engine, state, readers, applier.readable, platform.background, self._read_tokens, proposals,
+            engine, state, readers, applier.readable, platform.background, self._read_tokens, proposals, self._run_queue,
             proposals.call_failed, applier.stale_reads_must_wait,
         )  # fmt: skip
         reads.running = machines.running

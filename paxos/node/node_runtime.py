@@ -6,7 +6,7 @@ they share the *applying thread*, which runs their state machines. That thread m
 
     engine.drain_groups --+--> the *fast path*: native code applies chosen values at once, and makes no event
                           `--> all other events --> the queue ``_unhandled`` --> GroupRuntime.handle, group by group
-    then, if that queue is empty --> the ``RunQueue`` runs commands of the typed groups that this node leads
+    then, if that queue is empty --> the ``RunQueue`` runs slow queries, and commands of the typed groups that this node leads
 
 If the time runs out, the rest stays in the queue, and the node *pokes* the engine, which makes its descriptor readable again.
 The node takes no new events until the queue is empty. So each group gets its events in order, and the backlog stays in the
@@ -222,7 +222,7 @@ class NodeRuntime:
                     self._end_turn_early()
             except BaseException as error:
                 self._end_turn_early()
-                self.first.guard.report(error, "the work of a leader")
+                self.first.guard.report(error, "the run queue")
         if now >= self._check_at and not self.first.closed:
             self._check_at = now + CHECK_EVERY_NS
             self.first.guard(self._scheduler.start_if_due)

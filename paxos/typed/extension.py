@@ -3,8 +3,8 @@
 import decimal
 from collections.abc import Callable
 
-from paxos.group._run_queue import RunQueue
 from paxos.group.applying.applier import Applier
+from paxos.group.calls._run_queue import RunQueue
 from paxos.group.calls.proposals import Proposals
 from paxos.machine.context import QueryContext, attach
 from paxos.native.engine._node_engine import GroupEngine

@@ -1,4 +1,4 @@
-"""The typed groups of a node share its thread fairly, and leases wait behind one command at most (rule 91)."""
+"""The groups of a node share its thread fairly, and leases wait behind one command or query at most (rule 91)."""
 
 import asyncio
 import random
@@ -32,19 +32,25 @@ class Tenants:
         await asyncio.gather(*[each.execute(Workshop.glance(), timeout=90) for each in [*self.busy, self.quiet]])
         await asyncio.sleep(6)  # the leaders spread
 
-    async def call(self, group: Any, seconds: float, timeout: float = 3) -> Ended:
+    async def call(self, group: Any, seconds: float, timeout: float = 3, reads: str = "") -> Ended:
+        """Runs a command, or a query if ``reads`` names a consistency."""
         begun, error = self.sim.now, None
         try:
-            await group.execute(Workshop.work(0, float(seconds)), timeout=timeout)
+            if reads:
+                await group.read(Workshop.report(float(seconds)), consistency=reads, timeout=timeout)
+            else:
+                await group.execute(Workshop.work(0, float(seconds)), timeout=timeout)
         except paxos.PaxosError as failure:
             error = failure
         return Ended(0, error, begun, self.sim.now - begun)
 
-    async def flood(self, groups: list[Any], rate: float, seconds: float, length: float) -> list[Ended]:
+    async def flood(
+        self, groups: list[Any], rate: float, seconds: float, length: float, reads: str = ""
+    ) -> list[Ended]:
         due, end, calls = self.sim.now, self.sim.now + length, []
         while (due := due + self._dice.expovariate(rate)) < end:
             await asyncio.sleep(max(due - self.sim.now, 0))
-            calls.append(asyncio.ensure_future(self.call(self._dice.choice(groups), seconds)))
+            calls.append(asyncio.ensure_future(self.call(self._dice.choice(groups), seconds, reads=reads)))
         return await asyncio.gather(*calls)
 
 
@@ -94,6 +100,53 @@ def test_many_groups_keep_their_goodput_their_locks_and_a_quiet_tenant(count: in
         await holders
 
     with_tenants(story, count, nodes)
+
+
+@pytest.mark.parametrize("reads", ["linearizable", "stale"])
+@pytest.mark.parametrize(
+    ("count", "nodes", "seconds"), [(20, 1, 0.15), pytest.param(100, 3, 0.04, marks=pytest.mark.long)]
+)
+def test_slow_queries_cost_no_lock_and_no_call_of_a_quiet_tenant(
+    count: int, nodes: int, seconds: float, reads: str
+) -> None:
+    async def story(tenants: Tenants) -> None:
+        holders = asyncio.gather(*[hold(group, 16) for group in [tenants.quiet, *tenants.busy[:: 5 * nodes + 1]]])
+        await asyncio.sleep(1)
+        flood = asyncio.ensure_future(tenants.flood(tenants.busy, nodes * 3 / seconds, seconds, 16, reads))
+        await asyncio.sleep(6)  # until each busy group has had a turn, none is known to be busy
+        quiet = await asyncio.gather(*[tenants.flood([tenants.quiet], 2, 0, 10, each) for each in ("", reads)])
+        for calls in quiet:
+            assert kinds(calls).keys() == {"result"}
+            assert max(call.took for call in calls) < 1
+        await asyncio.gather(flood, holders)
+
+    with_tenants(story, count, nodes)
+
+
+def test_queries_and_commands_get_equal_time() -> None:
+    async def story(tenants: Tenants) -> None:
+        async def used(group: Any, seconds: float, reads: str) -> float:
+            calls = await tenants.flood([group], 1 / seconds, seconds, 3, reads)
+            return seconds * sum(not call.error and call.begun + call.took < end for call in calls)
+
+        end = tenants.sim.now + 3
+        queries, commands = await asyncio.gather(used(tenants.busy[0], 0.1, "stale"), used(tenants.busy[1], 0.005, ""))
+        assert 0.75 < queries / commands < 1.33
+
+    with_tenants(story, 2)
+
+
+def test_a_renewal_waits_behind_one_query_at_most() -> None:
+    async def story(tenants: Tenants) -> None:
+        async with Lock.on(tenants.quiet, "nightly") as token:
+            flood = asyncio.ensure_future(tenants.flood(tenants.busy, 3, 1, 10, "stale"))
+            while not flood.done():
+                begun = tenants.sim.now
+                assert await tenants.quiet.execute(Lock.renew("nightly", token))
+                assert tenants.sim.now - begun < 1.1
+                await asyncio.sleep(0.37)
+
+    with_tenants(story, 5)
 
 
 @pytest.mark.long

@@ -13,7 +13,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import paxos
-from paxos.group._run_queue import RunQueue
+from paxos.group.calls._run_queue import RunQueue
 from paxos.group.calls.large_values import LargeValueBudget
 from paxos.group.system.caller_table import RESULT_BUDGET_BYTES
 from paxos.group.system.group_table import GroupTable

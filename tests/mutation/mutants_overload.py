@@ -140,7 +140,7 @@ OVERLOAD: Final[tuple[Mutant, ...]] = (
     Mutant(
         "groups-take-equal-turns",
         "91: a quiet group waits for the turns of all busy ones",
-        "group/_run_queue.pyx:add",
+        "group/calls/_run_queue.pyx:add",
         "(work.used_ns, self._arrivals, work)",
         "(0, self._arrivals, work)",
         hunt=_RUN + "test_many_groups_keep_their_goodput_their_locks_and_a_quiet_tenant",
@@ -148,7 +148,7 @@ OVERLOAD: Final[tuple[Mutant, ...]] = (
     Mutant(
         "idle-group-saves-up",
         "91: a group that was idle holds the thread",
-        "group/_run_queue.pyx:add",
+        "group/calls/_run_queue.pyx:add",
         "self._floor_ns - CREDIT_NS",
         "0",
         hunt=_RUN + "test_groups_get_equal_time_whatever_their_commands_cost_and_however_long_they_were_idle",
@@ -156,10 +156,26 @@ OVERLOAD: Final[tuple[Mutant, ...]] = (
     Mutant(
         "commands-never-pause",
         "91: a renewal and its answer wait behind several long commands",
-        "group/_run_queue.pyx:_note_overrun",
+        "group/calls/_run_queue.pyx:_note_overrun",
         "self.overrun_ns > LONG_TURN_NS",
         "False",
         hunt=_RUN + "test_a_renewal_waits_behind_one_command_at_most",
+    ),
+    Mutant(
+        "queries-take-no-turn",
+        "91: the slow queries of all groups run before any command",
+        "group/calls/_reads.pyx:answer_in_turn",
+        "self.has_turn or not (self.is_queued or self.run_queue.has_many_queries)",
+        "True",
+        hunt=_RUN + "test_slow_queries_cost_no_lock_and_no_call_of_a_quiet_tenant",
+    ),
+    Mutant(
+        "stale-read-skips-the-queue",
+        "91: a renewal waits behind one stale read of each group",
+        "group/calls/_reads.pyx:submit",
+        " or self.run_queue.has_many_queries",
+        "",
+        hunt=_RUN + "test_a_renewal_waits_behind_one_query_at_most",
     ),
     Mutant(
         "lease-waits-for-its-group",

@@ -34,6 +34,11 @@ class Workshop(Lock, Queue[int]):
     def glance(self) -> int:
         return self.pages_left
 
+    @paxos.query
+    def report(self, seconds: float) -> int:
+        take_time(seconds)
+        return self.pages_left
+
     @paxos.command
     def fetch(self, size: int, seconds: float = 0.0) -> bytes:
         take_time(seconds)

@@ -10,6 +10,7 @@ from typing import Any, final
 
 from typing_extensions import disjoint_base
 
+from paxos.group.calls._run_queue import QueuedWork, RunQueue
 from paxos.group.life_cycle.group_state import GroupState
 from paxos.group.tasks.completion import Completion
 from paxos.machine.statemachine import StateMachine
@@ -72,7 +73,7 @@ class Read:
         """When Python took the read index from the engine."""
 
 @disjoint_base
-class WaitingReads:
+class WaitingReads(QueuedWork):
     """A subclass defines ``_ask()``, ``_ask_soon()``, ``_hold()`` and ``_expire_at(deadline)``. Their caller holds the lock.
 
     It also defines ``_resume(read)``, which returns whether the paused read goes on.
@@ -97,6 +98,8 @@ class WaitingReads:
     slice_ns: int
     known: Callable[[], int]
     unverified: Callable[[], bool]
+    #: Called when the run queue gives the reads their turn. None: the group is closed.
+    on_turn: Callable[[], object] | None
 
     def __init__(
         self,
@@ -106,6 +109,7 @@ class WaitingReads:
         known: Callable[[], int],
         unverified: Callable[[], bool],
         callers: Callers,
+        run_queue: RunQueue,
     ) -> None: ...
     @property
     def _callers(self) -> Callers: ...
@@ -143,6 +147,10 @@ class WaitingReads:
     def ready(self) -> bool:
         """Whether ``answer`` may have something to do."""
 
+    def answer_in_turn(self) -> None:
+        """Like ``answer``. But if the node runs many queries, the reads first wait for their turn in the run queue."""
+
+    def run(self, until: int) -> bool: ...
     def answer(self) -> None:
         """Answers reads that the present state can answer, for one time slice. Do not call this while ``apply`` runs.
 

@@ -11,6 +11,7 @@ wrong. Stale reads are then *held*.
 """
 cimport cython
 from libc.stdint cimport int64_t, uint64_t
+from paxos.group.calls._run_queue cimport QueuedWork, RunQueue
 from paxos.native.engine._meter cimport Meter
 from paxos.native.engine._queues cimport clock_now
 from paxos.native.engine._receiver cimport Callers
@@ -92,7 +93,7 @@ cdef int check_count(machine, answers, Py_ssize_t queries) except -1:
     return 0
 
 
-cdef class WaitingReads:
+cdef class WaitingReads(QueuedWork):
     """See the stub _reads.pyi."""
 
     cdef readonly object _engine, _state, _lock
@@ -108,9 +109,12 @@ cdef class WaitingReads:
     cdef int64_t spent              # ns that queries have taken since `answer` last began
     cdef bint must_yield            # true if no query may run before the next call of `answer`
     cdef object fresh_at            # the state contains everything that was chosen before this time; None: no such time is known
+    cdef RunQueue run_queue
+    cdef public object on_turn
+    cdef bint has_turn              # kept until it is used, because `apply` may just run on its own thread
 
-    def __init__(self, engine, state, machines, known, unverified, Callers callers not None):
-        self._callers, self.running = callers, RunningCall()
+    def __init__(self, engine, state, machines, known, unverified, Callers callers not None, RunQueue run_queue not None):
+        self._callers, self.running, self.run_queue = callers, RunningCall(), run_queue
         self._engine, self._state, self.machines, self.known, self.unverified = engine, state, machines, known, unverified
         self._lock = threading.Lock()
         self.acquire, self.release = self._lock.acquire, self._lock.release     # `with` takes twice as long
@@ -150,7 +154,8 @@ cdef class WaitingReads:
             if held:
                 self._hold()
             read.local = (stale and not held) or leased >= 0
-            at_once = at_once and not (self._now or held or self.must_yield) and (stale or 0 <= leased <= self.known())
+            at_once = at_once and not (self._now or held or self.must_yield or self.run_queue.has_many_queries)
+            at_once = at_once and (stale or 0 <= leased <= self.known())
             if not at_once:
                 self.add(read, stale, leased, now)
                 if (held or not stale) and (self._timer_at is None or read.deadline + TIMER_SLACK_NS < <int64_t>self._timer_at):
@@ -199,7 +204,22 @@ cdef class WaitingReads:
             return self._now[0]
         return None
 
-    def answer(self):
+    def answer_in_turn(self):
+        if self.has_turn or not (self.is_queued or self.run_queue.has_many_queries):
+            self.has_turn = False
+            WaitingReads.answer(self)
+        elif self._now or self._ready:
+            self.run_queue.add(self, False)
+            if self._now:
+                self.watch_deadlines()
+
+    def run(self, until):
+        if self.on_turn is not None:
+            self.has_turn = True
+            self.on_turn()
+        return False                # `answer` pokes the group for the rest, so that its events come first
+
+    cpdef answer(self):
         cdef int64_t last = self.answered + READS_AT_ONCE
         cdef Wakeups wakeups = None
         self.spent, self.must_yield = 0, False
@@ -288,6 +308,7 @@ cdef class WaitingReads:
             self.running.leave(outer)
             now = clock_now(&meter.clock)
             meter.ran(begun, now)
+            self.run_queue.note_queries(begun, now, self.slice_ns)
             self.spent += now - begun
             self.must_yield = self.spent >= self.slice_ns
             if now - begun >= meter.notable:

@@ -28,6 +28,7 @@ from typing import TYPE_CHECKING
 
 from paxos.errors import NotAvailable
 from paxos.group.calls._reads import Read, WaitingReads
+from paxos.group.calls._run_queue import RunQueue
 from paxos.group.tasks.background import Background
 from paxos.group.tasks.completion import complete_with
 from paxos.machine.statemachine import StateMachine
@@ -73,10 +74,11 @@ class Reads(WaitingReads):
         background: Background,
         tokens: Iterator[int],
         callers: Callers,
+        run_queue: RunQueue,
         failed: Callable[[str, int], object],
         unverified: Callable[[], bool] = bool,
     ) -> None:
-        super().__init__(engine, state, machines, known, unverified, callers)
+        super().__init__(engine, state, machines, known, unverified, callers, run_queue)
         self._background = background
         self._tokens = tokens
         self._failed = failed

@@ -13,8 +13,8 @@ import decimal
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Protocol
 
-from paxos.group._run_queue import RunQueue
 from paxos.group.applying.applier import Applier
+from paxos.group.calls._run_queue import RunQueue
 from paxos.group.calls.proposals import Proposals
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.leader_work import LeaderWork

@@ -23,8 +23,8 @@ from typing import Final, Protocol
 
 from paxos.alarm import ends_process
 from paxos.errors import Diverged, NotAvailable, NotHere, PaxosError, SchemaDiffers, UnknownGroup, error_repr
-from paxos.group._run_queue import RunQueue
 from paxos.group.applying.applier import TURN_NS, Applier
+from paxos.group.calls._run_queue import RunQueue
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.life_cycle.group_state import StateChange, dropped, moved_from
 from paxos.group.members.group_members import staying_voters, wanted_everywhere

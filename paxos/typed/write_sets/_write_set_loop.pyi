@@ -5,8 +5,8 @@ from typing import Final
 
 from typing_extensions import disjoint_base
 
-from paxos.group._run_queue import QueuedWork, RunQueue
 from paxos.group.applying.applier import Applier
+from paxos.group.calls._run_queue import QueuedWork, RunQueue
 from paxos.group.system.records import Work, WriteSet
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.engine.engine_events import GivenRequest

@@ -9,7 +9,7 @@ To *give back* a request is to end it without a write set.
 """
 cimport cython
 from libc.stdint cimport int64_t
-from paxos.group._run_queue cimport RunQueue, QueuedWork
+from paxos.group.calls._run_queue cimport RunQueue, QueuedWork
 from paxos.typed.write_sets._branch cimport Branch, PendingWriteSet
 
 import itertools

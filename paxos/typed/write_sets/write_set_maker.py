@@ -22,8 +22,8 @@ from msgspec.structs import replace
 
 from paxos.alarm import ends_process
 from paxos.errors import NodeClosed, PaxosError, SchemaDiffers
-from paxos.group._run_queue import RunQueue
 from paxos.group.applying.applier import Applier
+from paxos.group.calls._run_queue import RunQueue
 from paxos.group.calls.proposals import give_back
 from paxos.group.leader_work import LeaderWork
 from paxos.group.system.machines import ValueBlocked

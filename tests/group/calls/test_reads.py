@@ -13,6 +13,7 @@ import pytest
 import paxos
 from paxos.errors import PaxosError
 from paxos.group.calls._reads import MAX_WAITING_READS, READS_AT_ONCE, SLICE_NS
+from paxos.group.calls._run_queue import RunQueue
 from paxos.group.calls.reads import Reads
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.group_runtime import GroupRuntime
@@ -106,6 +107,7 @@ class World:
             cast("Any", self),
             itertools.count(1),
             Callers(),
+            RunQueue(self.engine.now, self.later, self.engine.poke),
             Mock(),
         )
         self.reads.slice_ns = 3600 * SECOND  # a time slice follows the real clock here
@@ -744,6 +746,16 @@ def test_stale_and_linearizable_reads_run_in_the_order_of_their_arrival() -> Non
     for count in range(1, 5):
         world.readable(0)
         assert [call.done() for call in calls] == [at < count for at in range(4)]
+
+
+def test_a_stale_read_that_waits_in_the_run_queue_ends_at_its_deadline() -> None:
+    world = sliced_world()
+    world.read(0.001, consistency="stale", at_once=True)
+    call = world.read(0, consistency="stale", timeout=1)
+    world.reads.answer_in_turn()
+    assert not call.done()
+    world.sleep(1.01)
+    assert isinstance(call.error, paxos.NotAvailable)
 
 
 def test_stale_reads_that_wait_for_a_slice_end_at_their_deadlines() -> None:

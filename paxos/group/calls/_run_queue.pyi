@@ -1,4 +1,4 @@
-"""The typed groups of a node share its thread through one queue (rule 91)."""
+"""The groups of a node share its thread through one queue (rule 91)."""
 
 from collections.abc import Callable
 
@@ -7,7 +7,9 @@ from typing_extensions import disjoint_base
 __test__: dict[str, str]
 
 @disjoint_base
-class QueuedWork: ...
+class QueuedWork:
+    @property
+    def is_queued(self) -> bool: ...
 
 @disjoint_base
 class RunQueue:
@@ -22,4 +24,4 @@ class RunQueue:
     def overrun_ns(self) -> int:
         """How long the last group has run that used up a turn."""
     def run(self, most_ns: int) -> bool:
-        """Runs leases, and then at least one group, unless the commands pause. Returns whether more can run at once."""
+        """Runs leases, and then at least one group, unless the queue pauses. Returns whether more can run at once."""

@@ -1,7 +1,9 @@
 # cython: language_level=3, binding=False
-"""The typed groups of a node share its thread through one queue (rule 91). This is start-time fair queueing.
+"""The groups of a node share its thread through one queue (rule 91). This is start-time fair queueing.
 
-    the events of all groups --> the leases of all groups --> the commands of the group that has used the thread least
+    the events of all groups --> the leases of all groups --> the commands or queries that have used the thread least
+
+Queries need no turn while they take less than half of the thread.
 """
 from libc.stdint cimport int64_t
 
@@ -9,7 +11,7 @@ from heapq import heappop, heappush
 
 # A group that was idle is at most this many ns ahead of the busy ones. Else it could hold the thread for as long as it has slept.
 cdef int64_t CREDIT_NS = 50_000_000
-# After a turn of more ns, the commands pause. Meanwhile the node reads its sockets, renews leases, and sends the answers.
+# After a turn of more ns, the queue pauses. Meanwhile the node reads its sockets, renews leases, and sends the answers.
 cdef int64_t LONG_TURN_NS = 120_000_000
 # The pause lasts for this part of that turn, but for no more ns than the limit.
 cdef int64_t PAUSE_DIVISOR = 32
@@ -17,7 +19,10 @@ cdef int64_t LONGEST_PAUSE_NS = 50_000_000
 
 
 cdef class QueuedWork:
-    """A group in the queue. Its subclass has ``run(until)``, which returns whether it could go on, and ``run_leases(until)``."""
+    """The commands or the queries of a group. A subclass has ``run(until)``, which returns whether it could go on.
+
+    If it may have leases, it also has ``run_leases(until)``.
+    """
 
 
 cdef class RunQueue:
@@ -76,8 +81,20 @@ cdef class RunQueue:
     cdef _note_overrun(self, int64_t begun, int64_t now):
         self.busy_at, self._overran_at, self.overrun_ns = self._overran_at, now, now - begun
         if self.overrun_ns > LONG_TURN_NS:
+            self._pause_after(self.overrun_ns)
+
+    cdef int note_queries(self, int64_t begun, int64_t now, int64_t burst_ns) except -1:
+        """Counts queries that have just run, in a turn or not. They may exceed their half of the thread by `burst_ns`."""
+        self._even_at = min(max(self._even_at, begun) + 2 * (now - begun), now + LONG_TURN_NS)
+        self.has_many_queries = self._even_at - now > burst_ns
+        if now - begun > LONG_TURN_NS:
+            self._pause_after(now - begun)
+        return 0
+
+    cdef _pause_after(self, int64_t turn_ns):
+        if not self._pauses:
             self._pauses = True
-            self._later(min(self.overrun_ns // PAUSE_DIVISOR, LONGEST_PAUSE_NS) / 1e9, self._end_pause)
+            self._later(min(turn_ns // PAUSE_DIVISOR, LONGEST_PAUSE_NS) / 1e9, self._end_pause)
 
     def _end_pause(self):
         self._pauses = False
