@@ -14,6 +14,7 @@ from paxos.api.group import FirstGroup
 from paxos.api.opening import opening
 from paxos.api.waiting import LoopWaiter
 from paxos.config import NodeOptions, Options
+from paxos.group.tasks.background import in_thread
 from paxos.group.tasks.greenlets import refuse_greenlets
 from paxos.logger import logs_as
 from paxos.machine.statemachine import StateMachineFactory
@@ -39,17 +40,16 @@ async def _may_open(
 ) -> bool:
     """Calls ``may_open`` in a thread. If the caller is cancelled, the directory is released before this function exits."""
     sockets = Sockets()
-    request = asyncio.to_thread(may_open, path, node, cluster, bind, options, waited, sockets)
+    request = in_thread(may_open, path, node, cluster, bind, options, waited, sockets)
     if options.join is None:
         return await request
-    task = asyncio.create_task(request)
     try:
-        await asyncio.wait([task])
+        await asyncio.wait([request])
     except asyncio.CancelledError:
         sockets.cancel()
-        await asyncio.gather(task, return_exceptions=True)
+        await asyncio.gather(request, return_exceptions=True)
         raise
-    return task.result()
+    return request.result()
 
 
 def _discard(engine: Engine, runtime: NodeRuntime) -> None:
@@ -194,7 +194,7 @@ class Node(FirstGroup, AnyNode):
             )
 
         try:
-            await asyncio.to_thread(opening)
+            await in_thread(opening)
         except asyncio.CancelledError:
             # The thread continues to open the node. The node must not keep running, because no caller could close it.
             opened.add_done_callback(lambda late: _discard(*late.result()))
@@ -242,14 +242,14 @@ class Node(FirstGroup, AnyNode):
             await self._server.stop()
         self._loop.remove_reader(self._engine.fileno())
         self._runtime.first.guard(self._runtime.note_shutdown_checksums)
-        await asyncio.to_thread(self._runtime.stop)
-        await asyncio.to_thread(self._engine.stop)
-        await asyncio.to_thread(self._runtime.close_files)
+        await in_thread(self._runtime.stop)
+        await in_thread(self._engine.stop)
+        await in_thread(self._runtime.close_files)
         self._runtime.close()
         if self._server is not None:
             await self._server.close()
         if self._metrics is not None:
-            await asyncio.to_thread(self._metrics.close)
+            await in_thread(self._metrics.close)
 
     async def __aenter__(self) -> Self:
         return self

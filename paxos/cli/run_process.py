@@ -21,6 +21,7 @@ from paxos.cli.output import Output
 from paxos.cli.run_settings import RunSettings
 from paxos.cli.run_systemd import notify_started
 from paxos.errors import WAS_REMOVED
+from paxos.group.tasks.background import in_thread
 from paxos.remote.server.rpc_handlers import problems_of
 
 logger = logging.getLogger("paxos")
@@ -230,7 +231,7 @@ async def _watch(node: paxos.Node) -> None:
             since = loop.time()
             warn_after = _LEADERLESS_SECONDS
         elif loop.time() - since > warn_after:
-            for problem in await asyncio.to_thread(problems_of, node):
+            for problem in await in_thread(problems_of, node):
                 logger.warning("no leader: %s. %s", problem.text, problem.advice)
             # The time between two warnings doubles.
             warn_after = (loop.time() - since) * 2

@@ -11,6 +11,7 @@ from paxos.cli.run_process import WATCH_EVERY_SECONDS, raise_file_limit
 from paxos.cli.run_settings import REDIS, RedisSettings, RunSettings
 from paxos.cli.run_systemd import notify_started
 from paxos.config import DEFAULTS, own_name_known, parse_address, reachable_from
+from paxos.group.tasks.background import in_thread
 from paxos.kv import KvServer
 from paxos.kv.access import RedisGate
 from paxos.kv.cluster import offer_address
@@ -132,7 +133,7 @@ def _group_of_keys(node: paxos.Node) -> paxos.Group:
 async def open_port(settings: RunSettings, redis: RedisSettings) -> RedisPort:
     """Listens as soon as the name in ``redis.bind`` resolves."""
     for waited in itertools.count():
-        if await asyncio.to_thread(own_name_known, settings.node_id, settings.cluster, redis.bind, waited):
+        if await in_thread(own_name_known, settings.node_id, settings.cluster, redis.bind, waited):
             break
         notify_started()
         await asyncio.sleep(1)

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from paxos import Access, ConfigError, Consistency, NotAvailable, PaxosError, UnknownGroup
 from paxos.config import DEFAULTS
+from paxos.group.tasks.background import in_thread
 from paxos.kv.access import RedisGate
 from paxos.kv.batcher import Batcher, error_reply
 from paxos.kv.client_state import Session
@@ -84,7 +85,7 @@ class KvServer:
         if the clients share an authority with the nodes.
         """
         if sock is None:
-            sock = await asyncio.to_thread(listening_socket, host or "0.0.0.0", port, "KvServer.start")
+            sock = await in_thread(listening_socket, host or "0.0.0.0", port, "KvServer.start")
         try:
             self.gate.protect(sock)
             self.clients.listen(sock, self.gate, lambda: KvConnection(self, self.clients))

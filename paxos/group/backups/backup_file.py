@@ -13,6 +13,7 @@ from typing import BinaryIO
 from paxos.errors import ConfigError, PaxosError
 from paxos.group.backups.backup_format import BackupReader
 from paxos.group.checkpoints.files import SYNC_BYTES
+from paxos.group.tasks.background import in_thread
 from paxos.native.log._data_dir import sync_directory
 from paxos.status import BackupInfo
 from paxos.syscalls import sync_all, sync_data
@@ -41,7 +42,7 @@ def save_backup(
 async def save_in_thread(stream: io.RawIOBase, to: str | os.PathLike[str] | BinaryIO) -> BackupInfo:
     """Runs :func:`save_backup` on another thread, and closes ``stream``. If the task is cancelled, it first waits until this
     thread no longer uses ``to``."""
-    saving = asyncio.get_running_loop().run_in_executor(None, save_backup, stream.read, to)
+    saving = in_thread(save_backup, stream.read, to)
     try:
         await asyncio.wait([saving])
     finally:

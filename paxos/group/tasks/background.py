@@ -3,6 +3,7 @@
 The simulator has its own version of the class ``Threads``.
 """
 
+import asyncio
 import concurrent.futures  # loads ThreadPoolExecutor lazily: that import fails after the main thread ends
 import heapq
 import threading
@@ -18,6 +19,15 @@ from paxos.syscalls import monotonic
 
 #: A mirror occupies one thread. Checkpoints of small groups are I/O-bound, and the disk can sync several files in parallel.
 WORKER_THREADS: Final = 6
+
+
+def in_thread[*Ts, T](work: Callable[[*Ts], T], *arguments: *Ts) -> asyncio.Future[T]:
+    """Like ``asyncio.to_thread``, but on a new thread, because the application may keep the default executor busy."""
+    pool = concurrent.futures.ThreadPoolExecutor(1, "paxos-work")
+    try:
+        return asyncio.get_running_loop().run_in_executor(pool, partial(copy_context().run, work, *arguments))
+    finally:
+        pool.shutdown(wait=False)
 
 
 class Background(Protocol):

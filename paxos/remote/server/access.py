@@ -7,6 +7,7 @@ from typing import ClassVar
 
 from paxos.config import Access, Options, address_text, reachable_from
 from paxos.errors import ConfigError
+from paxos.group.tasks.background import in_thread
 from paxos.logger import logger
 from paxos.native.network.credentials import Sources, refuse_shared_authority
 from paxos.remote.server.acl_file import default_user, read_password, read_users
@@ -107,6 +108,6 @@ class Gate:
         if self._acl_file is None and self._password_file is None:
             raise ConfigError(f"this node has no ACL file and no password file. Start it with {self.port.acl_file}")
         async with self._loading:  # a slow reload must not overwrite the result of a later reload
-            users = await asyncio.to_thread(self._read)
+            users = await in_thread(self._read)
             self._check(users)
             self.users = users

@@ -11,6 +11,7 @@ import msgspec
 
 from paxos.errors import ConfigError, NodeClosed, NotAvailable, PaxosError
 from paxos.group.members.wait_reasons import waits_for
+from paxos.group.tasks.background import in_thread
 from paxos.group.tasks.completion import Completion, Then, complete, complete_raised, complete_with, nanoseconds
 from paxos.group.tasks.subscriptions import ENDED
 from paxos.node.calls.local_group import LocalGroup, LocalNode
@@ -110,11 +111,11 @@ def problems_of(node: object) -> list[Problem]:
 
 def _overview(calls: LocalNode, done: Completion, every_group: bool, timeout: float) -> None:
     # Use a worker: the event loop may be the applying thread, which must receive the other members' answers. Callers
-    # share one worker, because it may wait for a silent member, and the application needs the same small pool.
+    # share one worker, because it may wait for a silent member.
     in_progress = _overviews.setdefault(calls, {})
     if every_group not in in_progress:
         take = partial(take_overview, calls.runtime, every_group=every_group)
-        in_progress[every_group] = asyncio.get_running_loop().run_in_executor(None, take)
+        in_progress[every_group] = in_thread(take)
         in_progress[every_group].add_done_callback(lambda _: in_progress.pop(every_group))
 
     def answer(made: asyncio.Future[Any]) -> None:

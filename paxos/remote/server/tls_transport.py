@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from paxos.errors import ConfigError
+from paxos.group.tasks.background import in_thread
 from paxos.logger import logger
 from paxos.native.network.credentials import CLIENTS_ID, Credentials, read_for_clients
 from paxos.node import certificate_expiry_and_renewal as renewal
@@ -59,7 +60,7 @@ class Certificates(renewal.Renewal):
 
         async def renew() -> None:
             while True:
-                await asyncio.to_thread(self.step, self._read)
+                await in_thread(self.step, self._read)
                 if runtime is not None:
                     runtime.tasks.background.soon(runtime.survey.certificates.check)
                 await asyncio.sleep(renewal.READ_EVERY_SECONDS)

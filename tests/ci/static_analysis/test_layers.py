@@ -188,6 +188,7 @@ FOR_CLI = {
     "paxos.logger.indented",  # `paxos run` also writes the records of other loggers
     "paxos.listening.listen",  # the port for Redis opens before its node
     "paxos.syscalls",  # no other module may make these system calls
+    "paxos.group.tasks.background.in_thread",
     "paxos.group.tasks.children",
     "paxos.group.tasks.garbage",  # only the command line owns its process
     "paxos.native.engine._running.end_process_after",
