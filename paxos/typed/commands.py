@@ -6,6 +6,7 @@ commands can call each other, and unit tests need no node.
 """
 
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, overload
 
 from paxos.errors import InvalidValue
@@ -119,9 +120,21 @@ def command(function: Any = None, /, *, raises: Any = ()) -> Any:
     return lambda function: CommandMethod(function, declared)
 
 
-def query[**P, R](function: Callable[Concatenate[Any, P], R], /) -> QueryMethod[P, R]:
+@overload
+def query[**P, R](function: Callable[Concatenate[Any, P], R], /) -> QueryMethod[P, R]: ...
+@overload
+def query[**P, R](*, local: bool | None = None) -> Callable[[Callable[Concatenate[Any, P], R]], QueryMethod[P, R]]: ...
+def query(function: Any = None, /, *, local: bool | None = None) -> Any:
     """Makes a method of a :class:`Replicated` a query, which reads the state and must not change it.
 
     The parameters and the result need annotations. The caller of ``read`` gets a copy of the result.
+
+    :param local: replaces :attr:`Replicated.local_queries` for this query. Give False to keep a slow one at the node.
     """
-    return QueryMethod(function)
+    if not isinstance(local, bool | None):
+        raise TypeError(f"local={local!r:.80} must be True or False")
+    if function is None:
+        return partial(query, local=local)
+    method: QueryMethod[..., Any] = QueryMethod(function)
+    method.is_local = local
+    return method

@@ -40,6 +40,7 @@ from paxos.typed.codec.texts import brief, path_text, path_to, with_class
 from paxos.typed.tables._transaction import TRANSACTIONS
 
 _NO_DEFAULT: Final = inspect.Parameter.empty
+_RECIPES: Final = "paxos.recipes."
 #: The name of a caller's schema begins with this. No parameter does, because Python mangles such a name in a class.
 CALLER_MARK: Final = "__"
 #: The value of that parameter: None, at its default. So a fingerprint leaves it out.
@@ -74,6 +75,8 @@ class Declaration:
     """A method with ``@command`` or ``@query``."""
 
     is_query: ClassVar[bool]
+    #: Whether a query may run in the process of its caller. None: as ``local_queries`` of the class says.
+    is_local: bool | None = None
 
     def __init__(self, function: Callable[..., object], raises: tuple[type[BaseException], ...]) -> None:
         self.function = self.__wrapped__ = function
@@ -177,6 +180,12 @@ class Method:
         self.what = signature.what
         self.owner_name = type_name(owner)
         self.function = declaration.function
+        self.is_of_recipe = any(name in vars(base) for base in owner.__mro__ if base.__module__.startswith(_RECIPES))
+        #: Whether this is a query that may run in the process of its caller. One that replaces a recipe's is the user's.
+        self.is_local = declaration.is_local
+        if self.is_local is None:
+            is_own = self.function.__module__.startswith(_RECIPES) or name.startswith(BUILT_IN_MARK.decode())
+            self.is_local = declaration.is_query and (is_own or getattr(owner, "local_queries", None) is True)
         self.raises = (*declaration.raises, DuplicateKey)
         self._in_transaction = declaration.in_transaction
         self._declared = None if declaration.is_query else self.raises  # a query may raise any exception

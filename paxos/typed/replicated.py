@@ -77,6 +77,11 @@ class Replicated(StateMachine):
     """The seconds after which a node interrupts a command, a query or a timer, or None for no limit. The command
     is undone, and fails with :exc:`CommandFailed`. The query raises TimeoutError."""
 
+    local_queries: ClassVar[bool] = False
+    """Set this to True if your queries are short, and depend only on the state, their arguments and ``self.paxos``. A client on
+    the machine of a node of ``paxos run`` then runs them itself, on the rows in shared memory. A query may run more than once
+    there. Subclasses inherit the setting. See :func:`query` for a single query."""
+
     if not TYPE_CHECKING:
         # Lets a pydantic model reach its refusal. Pydantic would first ask for annotations of the commands.
         model_config = MappingProxyType({"ignored_types": (Declaration,)})
@@ -134,6 +139,7 @@ class Replicated(StateMachine):
         super()._paxos_check()
         try:
             _check_time_limit(self)
+            _check_local_queries(type(self))
             _check_own_thread(self)
             if id(self) not in BOOKKEEPING:
                 prepare(self, for_node=True)
@@ -202,6 +208,14 @@ def _check_time_limit(machine: Replicated) -> None:
         raise TypeError(f"{name}.time_limit limits the time of calls. Annotate it as ClassVar, or use another name")
     if seconds is not None and not (type(seconds) in (int, float) and seconds > 0):
         raise TypeError(f"{name}.time_limit is {seconds!r}. Give the seconds that a call may take (above 0), or None")
+
+
+def _check_local_queries(cls: type[Replicated]) -> None:
+    if "local_queries" in rules_of(cls).hints or type(cls.local_queries) is not bool:
+        raise TypeError(
+            f"{cls.__name__}.local_queries says where queries run. Write `local_queries = True` without an annotation, or use "
+            "another name"
+        )
 
 
 def _check_own_thread(machine: Replicated) -> None:
