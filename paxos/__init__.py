@@ -18,7 +18,7 @@ This cluster has one node. ``paxos help tutorial`` goes on to three. For a name 
     a state of bytes     StateMachine, SnapshotWriter, SnapshotReader
     run a node           Node, Options, Access, Tuning, init
     other processes      connect, connect_sync, Client
-    write and read       Group (each node and each client is one), Command, Query, Consistency, Outcome
+    write and read       Group (each node and each client is one), Command, Query, Consistency, Outcome, request
     rows and events      Tables, Row, PlannedChange, Subscription, Event
     operate              Admin, NodeStatus, Alarm, Leader, Member, Members, GroupInfo, BackupInfo, UnusedData
     threads, no asyncio  SyncNode, SyncClient, SyncGroup, SyncTables, SyncSubscription, SyncAdmin
@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from paxos.api.events import Event, Subscription, SyncSubscription
     from paxos.api.group import Group, SyncGroup
     from paxos.api.node import Node
+    from paxos.api.request import request
     from paxos.api.row import PlannedChange, Row
     from paxos.api.sync import SyncNode
     from paxos.api.tables import SyncTables, Tables
@@ -155,6 +156,7 @@ __all__ = [
     "connect_sync",
     "init",
     "query",
+    "request",
     "retired",
     "stored_as",
 ]
@@ -168,6 +170,7 @@ _MODULES = {
     "api.node": ("Node",),
     "api.events": ("Event", "Subscription", "SyncSubscription"),
     "api.sync": ("SyncNode",),
+    "api.request": ("request",),
     "api.row": ("PlannedChange", "Row"),
     "api.tables": ("SyncTables", "Tables"),
     "config": ("Access", "Options", "Tuning"),

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, Protocol
 
 from paxos.group.events.feed import Feed
 from paxos.group.members.member_table import Members
+from paxos.group.tasks._pending import BLOCK
 from paxos.group.tasks.completion import Completion
 from paxos.group.tasks.subscriptions import NextChange
 from paxos.machine.calls import Command
@@ -62,6 +63,9 @@ class GroupCalls(Protocol):
     ) -> None:
         """With ``single``, the result is the answer to the only query. Otherwise it is a list."""
 
+    def identity(self) -> tuple[str, object]:
+        """Returns the name of the group, and its *source*. A ``SEEN`` read never goes behind an answer of an equal source."""
+
     def subscribe(self, done: Completion, feed: Feed) -> None:
         """Attaches a feed to its source. Later errors are reported to the feed."""
 
@@ -90,6 +94,14 @@ class NodeCalls(GroupCalls, Protocol):
     def open_backup(self, partial: bool, timeout: float) -> io.RawIOBase: ...
 
     def open_values(self, group: str, first: int, end: int) -> io.RawIOBase: ...
+
+
+def read_in_block(calls: GroupCalls, *arguments: Any) -> None:
+    """Calls ``calls.read``, through the caller's block of :func:`paxos.request` if there is one."""
+    if (block := BLOCK.get()) is None:
+        calls.read(*arguments)
+    else:
+        block.read(calls, *arguments)
 
 
 class Unpicklable:

@@ -17,6 +17,7 @@ from paxos.errors import ConfigError, NodeClosed, NotAvailable, VersionRefused
 from paxos.group.events.cursors import cursor_text
 from paxos.group.events.feed import Entry, Feed
 from paxos.group.tasks._forks import ProcessBound
+from paxos.group.tasks._pending import BLOCK
 from paxos.group.tasks.completion import NOBODY, nanoseconds
 from paxos.group.tasks.runner import Future, run_call
 from paxos.logger import logger
@@ -151,6 +152,8 @@ class _AnySubscription(Unpicklable):
         return math.inf
 
     def _event(self, entry: Entry) -> Event:
+        if (block := BLOCK.get()) is not None:
+            block.end_confirmations()
         feed = self._feed
         machine = feed.machine
         return Event(entry, feed.origin, (lambda _: machine) if isinstance(machine, type) else feed.class_of)

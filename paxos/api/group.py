@@ -5,12 +5,12 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any, Concatenate, Literal, Protocol, cast, overload
 
 from paxos.api.admin import Admin, SyncAdmin
-from paxos.api.backend import GroupCalls, NodeCalls, Unpicklable
+from paxos.api.backend import GroupCalls, NodeCalls, Unpicklable, read_in_block
 from paxos.api.events import Subscription, SyncSubscription
 from paxos.api.waiting import ThreadWaiter, Waiter, blocking, blocking_iterator, changes, then_blocking, unchanged
 from paxos.errors import NotAvailable
 from paxos.group.members.member_table import Members
-from paxos.group.tasks._pending import Pending, pending
+from paxos.group.tasks._pending import BLOCK, Pending, pending
 from paxos.group.tasks.subscriptions import checked_callback
 from paxos.machine._calls import Query
 from paxos.machine.calls import Command, Outcome
@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 
 #: A query for :meth:`StateMachine.read`. ``object`` would also allow a command, or a query that is not called.
 type PlainQuery = bytes | str | float | tuple[Any, ...] | list[Any] | dict[Any, Any] | None
+# Each read calls this. A method of an imported object would be bound anew each time.
+_block = BLOCK.get
 
 
 class Group(Unpicklable):
@@ -127,7 +129,7 @@ class Group(Unpicklable):
         :raises PartialOutcome: some values have no result, or commands have raised exceptions. ``outcomes`` has the result or
             the error of each value. Any other exception applies to all values.
         """
-        done = self._expect(timeout)
+        done = self._expect_awaited(timeout)
         self._calls.execute_many(done, values, timeout, machine)
         results: list[Any] = await done
         return results
@@ -277,7 +279,10 @@ class Group(Unpicklable):
         :raises NodeClosed: the node or the client was closed.
         """
         done = self._expect(timeout, NotAvailable)
-        self._calls.read(done, (query,), True, consistency, max_staleness, timeout, machine, with_cursor)
+        if _block() is None:
+            self._calls.read(done, (query,), True, consistency, max_staleness, timeout, machine, with_cursor)
+        else:
+            _block().read(self._calls, done, (query,), True, consistency, max_staleness, timeout, machine, with_cursor)
         return pending(done)
 
     @overload
@@ -342,7 +347,7 @@ class Group(Unpicklable):
         A type checker gives all answers to a list one type. If the answers have different types, pass the queries as a tuple.
         """
         done = self._expect(timeout, NotAvailable)
-        self._calls.read(done, queries, False, consistency, max_staleness, timeout, machine, with_cursor)
+        read_in_block(self._calls, done, queries, False, consistency, max_staleness, timeout, machine, with_cursor)
         return pending(done)
 
     # The quotes are for inspect.signature, which would raise NameError at a name that only type checkers import.

@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator, Iterable
 from contextlib import suppress
 from typing import Any, NamedTuple, Self
 
-from paxos.api.backend import GroupCalls, Unpicklable
+from paxos.api.backend import GroupCalls, Unpicklable, read_in_block
 from paxos.api.row import PlannedChange, Row, effect_of
 from paxos.api.waiting import Waiter, blocking, blocking_iterator
 from paxos.errors import ConfigError, InvalidValue, NotAvailable, VersionRefused
@@ -66,7 +66,12 @@ class _Common(Unpicklable):
     ) -> None:
         if not (isinstance(machine_class, type) and issubclass(machine_class, Replicated)):
             raise TypeError(f"tables() takes a class that is derived from paxos.Replicated, not {machine_class!r:.80}")
-        self._calls, self._expect, self._now = calls, waiter.expect, waiter.now
+        self._calls, self._expect, self._expect_awaited, self._now = (
+            calls,
+            waiter.expect,
+            waiter.expect_awaited,
+            waiter.now,
+        )
         self._machine_class, self._machine, self._timeout = machine_class, machine, timeout
         self._makers = add_table_calls(machine_class)
         #: The table for each name. An attribute is its own table.
@@ -98,7 +103,7 @@ class _Common(Unpicklable):
         query = self._makers[call](self._stored_name(table), "" if name == table else name, *arguments)
         done = self._expect(self._timeout, NotAvailable)
         # A single query would share its request with others of the client, and so its refusal for a missing right.
-        self._calls.read(done, [query], False, consistency, None, self._timeout, self._machine, False)
+        read_in_block(self._calls, done, [query], False, consistency, None, self._timeout, self._machine, False)
         return (await done)[0]
 
     async def _find(self, call: str, name: str, *arguments: object, consistency: str = "linearizable") -> Any:
@@ -109,7 +114,7 @@ class _Common(Unpicklable):
             return await self._read(call, name, *arguments, True, consistency=consistency)
 
     async def _execute(self, call: str, *arguments: object, key: str | bytes | None = None) -> Any:
-        command, done = self._makers[call](*arguments), self._expect(self._timeout)
+        command, done = self._makers[call](*arguments), self._expect_awaited(self._timeout)
         self._calls.execute(done, command, key, self._timeout, self._machine)
         return await done
 

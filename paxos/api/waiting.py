@@ -19,7 +19,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Itera
 from typing import Any, BinaryIO, Concatenate, Final, Protocol
 
 from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError, VersionRefused
-from paxos.group.tasks._pending import FutureMaker
+from paxos.group.tasks._pending import FutureMaker, of_write
 from paxos.group.tasks.completion import complete, nanoseconds
 from paxos.group.tasks.subscriptions import ENDED, NextChange
 from paxos.machine._calls import is_in_call
@@ -43,6 +43,7 @@ class Waiter(Protocol):
         """Returns the completion for a call. Raises RuntimeError if the caller is on the wrong thread or event loop.
 
         If the node is stuck and does not answer within ``timeout`` seconds, the completion may fail with the error ``late``.
+        Unless that is NotAvailable, the call counts as a write for :func:`paxos.request`.
         """
 
     def expect_awaited(self, timeout: float, /) -> Any:
@@ -77,14 +78,14 @@ class LoopWaiter:
         return self._loop.create_future()
 
     def expect_within(self, seconds: float, /) -> asyncio.Future[Any]:
-        done: asyncio.Future[Any] = self.expect(seconds)
+        done: asyncio.Future[Any] = self.expect(seconds, NotAvailable)
         if seconds < math.inf:
             timer = self._loop.call_later(seconds, complete, done, None)
             done.add_done_callback(lambda _: timer.cancel())
         return done
 
     def check(self) -> None:
-        self.expect(0.0)
+        self.expect(0.0, NotAvailable)
 
     def now(self) -> float:
         return self._loop.time()
@@ -169,7 +170,8 @@ class ThreadWaiter:
         self.check()
         if type(timeout) is not float:
             nanoseconds(timeout)  # a wrong timeout must fail before the call begins
-        return ThreadAnswer(timeout, late, self._longer)
+        done = ThreadAnswer(timeout, late, self._longer)
+        return done if late is NotAvailable else of_write(done)
 
     expect_awaited = expect
 
@@ -288,7 +290,7 @@ class _Changes(AsyncIterator[Any]):
 
     async def __anext__(self) -> Any:
         if self._last_value is not ENDED:
-            done = self._waiter.expect(math.inf)
+            done = self._waiter.expect(math.inf, NotAvailable)
             stop = self._next(done, self._last_value)
             try:
                 self._last_value = await done

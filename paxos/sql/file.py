@@ -35,7 +35,7 @@ from paxos.sql._tree import Trees
 from paxos.sql._vfs import ConnectionGate, Pages, describe
 from paxos.sql.commit_chain import CommitChain
 from paxos.sql.errors import MayBeCommitted, NotCommitted, Unavailable, reason
-from paxos.sql.request_block import note_commit, reached
+from paxos.sql.request_block import end_block_reads, reached
 from paxos.sql.session import Location, SqlSession
 from paxos.sql.store_file import StoreFile
 from paxos.syscalls import clock_name
@@ -449,15 +449,15 @@ class DatabaseFile(Pages):
             else:
                 base = self._session.commit(self.base, self.size, self._changes(), min(self.changed, self.size), names)
             self.committed(base)
-            note_commit(self._address, self._group, Location(self._path, self.position))
         except BaseException as error:
             self._behind, self.trusted_until = True, 0
             self.ahead = ahead and isinstance(error, NotCommitted)
-            self.void_block_reads()
             # Log the error, because sqlite3 drops it if a cursor commits in its finalizer.
             if isinstance(error, sqlite3.Error) and not self.ahead:
                 _logger.warning("a commit in the database %s has failed: %s", self._group, str(error))
             raise
+        finally:
+            end_block_reads()
 
     def commit_failed(self) -> None:
         """Makes the open cursors end. Otherwise they would keep reading the pages of the failed transaction."""
@@ -465,10 +465,6 @@ class DatabaseFile(Pages):
             sqlite3.Connection.interrupt(main.plain)
         else:
             self.failed_commits[self.owner] = self
-
-    def void_block_reads(self) -> None:
-        """Invalidates the reads of the open :func:`request` blocks, because a commit that seemed to fail may have succeeded."""
-        note_commit(self._address, self._group, None)
 
     def _changes(self) -> Iterator[tuple[int, bytes, bytes]]:
         number = 0

@@ -17,6 +17,7 @@ import sqlite3
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
+from contextvars import Context
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
@@ -170,8 +171,8 @@ class _Shared:
 
     def _ask(self, stale: bool, lease: bool = False) -> bytes:
         try:
-            answer: bytes = self.group.read(
-                _LOCATE, consistency="stale" if stale else "lease" if lease else "linearizable"
+            answer: bytes = Context().run(  # outside the caller's `paxos.request()`: only the option `reads` decides
+                self.group.read, _LOCATE, consistency="stale" if stale else "lease" if lease else "linearizable"
             )
         except UnknownGroup:
             if stale:  # a node with a new disk knows no group at first, so only the cluster can confirm a drop

@@ -11,6 +11,7 @@ from typing import Any
 
 from paxos.sql.errors import NotCommitted
 from paxos.sql.file import DatabaseFile, last_writer
+from paxos.sql.request_block import end_block_reads
 
 Definitions = dict[object, Callable[[sqlite3.Connection], object]]
 
@@ -68,7 +69,7 @@ class WriteThread:
                 again = self._attempt(db, file, calls)
             finally:
                 for call in calls:
-                    call.context.run(file.void_block_reads)
+                    call.context.run(end_block_reads)
                 db.rollback()
                 if file.level:  # a function has left a cursor open, which holds the connection in its old state
                     self._db, self._defined = None, {}

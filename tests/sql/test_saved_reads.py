@@ -12,8 +12,9 @@ from typing import Any
 
 import pytest
 
+import paxos.api.request
 import paxos.sql
-from paxos.sql import MayBeCommitted, Unavailable, file, request, request_block
+from paxos.sql import MayBeCommitted, Unavailable, file, request
 from paxos.sql.session import SqlSession
 from process_cluster import DEADLINE, wait_until
 from sql_nodes import SqlNodes
@@ -33,6 +34,7 @@ class Calls:
         real, self.made = SqlSession.locate, []
         patch.setattr(SqlSession, "locate", locate)
         patch.setattr(file, "_TRUST_SECONDS", 1e6)
+        patch.setattr(paxos.api.request, "CONFIRMED_SECONDS", 1e6)
 
     def of(self, db: sqlite3.Connection, sql: str = "select * from t", *parameters: object) -> list[str]:
         self.made = []
@@ -116,6 +118,20 @@ def test_a_block_shares_one_read(site: Site, calls: Calls) -> None:
     assert task.run(calls.of, db) == calls.of(db) == calls.of(db) == ["barrier"]
 
 
+def test_a_block_for_all_reads_affects_only_the_connections_that_ask_for_it(site: Site, calls: Calls) -> None:
+    db, strict = connect(site, reads="request"), connect(site)
+    real, asked = paxos.SyncGroup.read, []
+
+    def read(group: paxos.SyncGroup, query: Any, **options: Any) -> Any:
+        asked.append(contextvars.copy_context().get(paxos.api.request.BLOCK))
+        return real(group, query, **options)
+
+    site.patch.setattr(paxos.SyncGroup, "read", read)
+    with paxos.request():
+        assert [calls.of(each) for each in (db, db, strict, strict)] == [["barrier"], [], ["barrier"], ["barrier"]]
+    assert set(asked) == {None}
+
+
 def test_a_forked_child_is_outside_the_block_of_its_parent(site: Site, calls: Calls) -> None:
     def child() -> None:
         assert calls.of(db) == calls.of(db) == ["barrier"]
@@ -138,9 +154,9 @@ def test_a_block_sees_its_own_writes(site: Site, calls: Calls) -> None:
     (site.path / "far").symlink_to(site.path / "s")  # it stands for another node
     far = site.closing(paxos.sql.connect(f"unix:{site.path}/far", "shop", isolation_level=None, timeout=DEADLINE))
     with request():
+        assert calls.of(db) == ["barrier"]
         near.execute("insert into t values (1)")
-        request_block.note_commit("unix:far", "another database", None)
-        assert calls.of(db) == []
+        assert [calls.of(db), calls.of(db)] == [["barrier"], []]
         assert db.execute("select v from t").fetchall() == [(1,)]
         with request():
             far.execute("insert into t values (2)")

@@ -1,12 +1,18 @@
 import asyncio
 from collections.abc import Callable, Coroutine, Generator, Sequence
-from typing import Any, final
+from contextvars import ContextVar
+from typing import Any, Final, final
 
 from typing_extensions import disjoint_base
 
 from paxos.group.tasks._forks import ProcessBound
 from paxos.group.tasks.completion import Completion
 from paxos.native.engine._wakeups import TaskFuture
+
+#: The caller's innermost :class:`paxos.api.request.RequestBlock`, or None. That block may have ended.
+BLOCK: Final[ContextVar[Any]]
+#: The consistency of a stale read that shows no older state than its node or client has ever shown. Compare it with ``is``.
+SEEN: Final[str]
 
 @final
 class Pending[T](asyncio.Future[T], Coroutine[Any, Any, T]):
@@ -33,6 +39,9 @@ class FutureMaker(ProcessBound):
 
     def for_task(self, timeout: float, /) -> TaskFuture:
         """The same, for a future that only the calling coroutine awaits."""
+
+def of_write[T: Completion](done: T) -> T:
+    """Tells the caller's block that a write begins. Returns ``done``, which is the completion of that write."""
 
 def is_foreign(loop: asyncio.AbstractEventLoop) -> bool:
     """Returns False if the caller runs in this loop, or between two runs of it."""

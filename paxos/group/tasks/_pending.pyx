@@ -7,15 +7,17 @@ tasks have a fast path for the exact class. So a small proxy stands in front of 
 future, and the rest of the library never sees the proxy.
 """
 cimport cython
+from cpython.contextvars cimport get_value
 from cpython.object cimport PyObject, PyObject_Call, PyTypeObject
 from cpython.ref cimport Py_DECREF
 from paxos.group.tasks._forks cimport ProcessBound
 from paxos.native.engine._wakeups cimport complete, new_task_future
 
 import asyncio
+from contextvars import ContextVar
 from types import GenericAlias
 
-from paxos.errors import PaxosError
+from paxos.errors import NotAvailable, PaxosError
 from paxos.group.tasks.completion import NOBODY, UserError, complete_with, nanoseconds
 
 cdef extern from "Python.h":
@@ -23,6 +25,15 @@ cdef extern from "Python.h":
     int PyIter_Send(object coroutine, object value, PyObject **result) except -1    # 0: it has returned; 1: it waits
 
 cdef object Future = asyncio.Future
+cdef object blocks = ContextVar("paxos-request", default=None)
+BLOCK = blocks
+
+
+class _Seen(str):
+    __slots__ = ()
+
+
+SEEN = _Seen("stale")
 
 
 @cython.freelist(8)
@@ -127,11 +138,12 @@ cdef class FutureMaker(ProcessBound):
 
     def __call__(self, timeout, late=None, /):
         self.check(timeout)
-        return self.loop.create_future() if self.keywords is None else PyObject_Call(Future, (), self.keywords)
+        done = self.loop.create_future() if self.keywords is None else PyObject_Call(Future, (), self.keywords)
+        return done if late is NotAvailable else of_write(done)
 
     def for_task(self, timeout, /):
         self.check(timeout)
-        return new_task_future(self.loop)
+        return of_write(new_task_future(self.loop))
 
     cdef int check(self, timeout) except -1:
         if self.is_forked():
@@ -144,6 +156,12 @@ cdef class FutureMaker(ProcessBound):
                 "function, and give that to asyncio.run_coroutine_threadsafe(). Or use a SyncNode or a SyncClient"
             )
         return 0
+
+
+cpdef of_write(done):
+    if (block := get_value(blocks)) is not None:
+        block.end_confirmations(done)
+    return done
 
 
 cpdef bint is_foreign(loop) except -1:

@@ -275,6 +275,11 @@ class LocalGroup:
         at_once = self._applying.has_callers and not group.applier.applying
         group.reads.submit(done, queries, single, into, consistency, max_staleness, timeout, at_once)
 
+    def identity(self) -> tuple[str, object]:
+        name = self._last.name if self._reference is None else self._reference.name
+        group = self._found()
+        return name, (self._runtime, group, group and group.applier.restores)  # a restore may take the state back
+
     def subscribe(self, done: Completion, feed: Feed) -> None:
         def begin(group: GroupRuntime, done: Completion, left: float) -> None:
             group.publisher.attach(feed, done, left, group.publisher.arrival())

@@ -254,6 +254,9 @@ class RemoteGroup:
         args = *_machine_and_classes(machine, queries), consistency, staleness, reply_format, *data
         self._begin(Call(done, self._target, "READ", timeout, args, False, forms=forms))
 
+    def identity(self) -> tuple[str, object]:
+        return self._target.name, object()  # the link does not know the position of each answer, so each read confirms
+
     def subscribe(self, done: Completion, feed: Feed) -> None:
         self._post(subscribe, done, self._target, feed)
 
