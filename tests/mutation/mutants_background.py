@@ -17,6 +17,14 @@ BACKGROUND: Final[tuple[Mutant, ...]] = (
         "g.reported = g.appended",
     ),
     Mutant(
+        "engine-does-not-await-its-thread",
+        "93: a write that hangs counts as durable once the engine asks for its end",
+        "native/log/_log_thread.pyx:_await_end",
+        "while t.has_write:",
+        "while False:",
+        hunt="test native/log/test_hung_disk.py::test_no_write_is_acknowledged_while_the_disks_hang",
+    ),
+    Mutant(
         "rotation-overtakes-a-write",
         "93: the log changes its segment while a write is in flight",
         "native/log/_log_writer.pyx:store_rotate",
