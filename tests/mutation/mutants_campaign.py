@@ -1,4 +1,4 @@
-"""Mutants that the workload ``events`` must catch: of the client, of the publisher and of the recipes."""
+"""Mutants that the campaigns must catch: of exceptions that show a state, of the client, of the publisher and of the recipes."""
 
 from functools import partial
 from typing import Final
@@ -14,6 +14,27 @@ _watch: Final = partial(Mutant, hunt="events Watchers", seeds=3000)
 _outbox: Final = partial(Mutant, hunt="events Handlers", seeds=3000)
 
 CAMPAIGN: Final[tuple[Mutant, ...]] = (
+    Mutant(
+        "exception-needs-no-read-index",
+        "20: a query that raises on the node's present state is answered without a confirmation",
+        "group/calls/_reads.pyx:submit",
+        "        self.acquire()\n",
+        "        if self.running.typed and len(queries) == 1 and self.known() >= 0 and self.refusal(machine) is None:\n"
+        "            answer = self.machines[machine].read_batch(queries)[0]\n"
+        "            stale = stale or (type(answer) is bytes and answer[:2] == b'\\xc1e')\n"
+        "        self.acquire()\n",
+        hunt="clients",
+    ),
+    Mutant(
+        "void-write-set-raises",
+        "86: a caller gets the exception that its command has raised in a void write set",
+        "typed/write_sets/_write_set_applier.pyx:_apply",
+        "if is_valid else []",
+        "if is_valid else [self._answer(each, record.steady) if each.outcomes and all(["
+        "type(one) is bytes and one[:2] in (b'\\xc1e', b'\\xc1t') for one in each.outcomes]) else VOID for each in record.requests]",
+        hunt="clients",
+        seeds=3000,
+    ),
     _events(
         "channel-begins-at-the-present",
         "49: after a broken connection, a client subscribes without its cursor",

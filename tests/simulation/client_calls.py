@@ -67,6 +67,10 @@ class Declined(Exception):
     """The declared exception of a command. Its argument is the result, but the entry is undone."""
 
 
+class Shown(Exception):
+    """The exception of a query. Its argument is what the query has found."""
+
+
 def _kind_of(value: bytes) -> bytes:
     return value.partition(b">")[2][:1]
 
@@ -116,6 +120,10 @@ class Journal(Replicated):
     @query
     def since(self, place: int) -> list[int]:
         return [len(self.entries), *self.entries.values(start=place)]
+
+    @query
+    def raise_since(self, place: int) -> list[int]:
+        raise Shown(self.since(place))
 
 
 class PlainJournal(StateMachine):
@@ -253,6 +261,8 @@ def check(notes: Notes, entries: Sequence[int]) -> None:
     for request in notes.requests:
         for outcome in request.outcomes:  # only its exception shows where a declined call has run
             if isinstance(outcome, Declined) and (shown := _place_in(outcome, request)) is not None:
+                if shown > len(entries):
+                    raise Violation(f"an exception shows {shown} entries, but the group has {len(entries)}: {request}")
                 places.setdefault(request.number, shown)
         _check_request(request, places)
     _check_keys(notes, places)
@@ -630,11 +640,16 @@ class ClientCalls:
         self._notes[group].abandoned.append((request.key, outcome.applied))
 
     async def _entries(self, caller: Caller, group: str, place: int, timeout: float) -> list[int]:
-        """Reads the entries from a place on. Checks that the read shows all that any caller has seen."""
+        """Reads the entries from a place on. Checks that the read shows all that any caller has seen, also by an exception."""
         notes = self._notes[group]
         known = notes.length
-        query = Journal.since(place) if self._is_typed(group) else b"%d" % place
-        length, *entries = await self._call(caller, group, "read", query, timeout)
+        since = Journal.raise_since if known % 2 else Journal.since
+        query = since(place) if self._is_typed(group) else b"%d" % place
+        try:
+            length, *entries = await self._call(caller, group, "read", query, timeout)
+        except Shown as error:
+            length, *entries = error.args[0]
+            self.hits["reads that have raised"] += 1
         if length < known:
             raise Violation(f"a read of {caller.name} shows {length} entries of group {group!r}, after {known} before")
         notes.length = max(notes.length, length)

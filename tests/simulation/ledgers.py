@@ -47,7 +47,7 @@ TIMER_SECONDS: Final = 0.3
 
 
 class Stumble(Exception):
-    """An ordinary bug."""
+    """An ordinary bug. Its arguments are the entry that it undoes, and the entry before that, or None."""
 
 
 @dataclass(frozen=True)
@@ -142,12 +142,14 @@ class AnyLedger(Replicated):
     @command
     def stumble(self, request: str, payload: bytes) -> None:
         """Fails its call, after it has made an entry."""
-        raise Stumble(self.announce(self.note(request, payload)))
+        before = self.newest()
+        raise Stumble(self.announce(self.note(request, payload)), before)
 
     @command(raises=Stumble)
     def decline(self, request: str, payload: bytes) -> None:
         """Is ``stumble`` with a declared exception. A nested command makes the changes."""
-        raise Stumble(self.enter(request, payload, True))
+        before = self.newest()
+        raise Stumble(self.enter(request, payload, True), before)
 
     @command
     def release(self) -> int:

@@ -549,18 +549,23 @@ class Service:
             await self._raise(dice.choice(self.groups), dice)
 
     async def _raise(self, group: str, dice: random.Random) -> None:
-        """Makes one such call. It must leave no entry, as if it was refused."""
+        """Makes one such call. It must leave no entry, as if it was refused. Its exception shows a state, as a read does."""
         request, payload = self._new_request()
-        declared = dice.random() < 0.5
+        declared, answers = dice.random() < 0.5, self.answers[group]
+        known = answers.length
         try:
             handle, code = await self._caller(self._any_node(), group)
             call = (code.decline if declared else code.stumble)(request, payload)
             await handle.execute(call, key=dice.choice([None, request]), timeout=1)
         except (Stumble, CommandFailed) as error:
-            entry = cast("Stumble", error if declared else error.__cause__).args[0]
+            entry, before = cast("Stumble", error if declared else error.__cause__).args
             if entry.request != request:
                 raise Violation(f"request {request} in group {group!r} got the exception of {entry}") from error
-            self.answers[group].refused.append(request)
+            if entry.place < known:
+                raise Violation(f"an exception in group {group!r} shows {entry}, after {known} entries") from error
+            answers.saw(entry.place)
+            answers.results += [before] if before else []
+            answers.refused.append(request)
             self.hits["declined calls undone" if declared else "failed calls undone"] += 1
         except Refused:
             self.answers[group].refused.append(request)
