@@ -1,0 +1,39 @@
+from collections.abc import Callable
+
+def section_id(name: bytes) -> int:
+    """Returns the number by which marks name a section of the state."""
+
+class Tracker:
+    """Records the keys and ranges that a query reads. With too many, it records wider ranges. Use it on one thread."""
+
+    records: bool
+    reads_context: bool
+    """Whether the query has read a fact of ``self.paxos``, such as the time. Each instance may change those."""
+    needs_node: bool
+    """Whether the query has read a time that only the node can give. Its result is then worthless."""
+    times: tuple[int, int] | None
+    """The steady and the agreed time in ns, once the query has read one of them."""
+
+    def begin(self, records: bool) -> None:
+        """Forgets the last query. Without ``records``, it notes no keys, and each later instance counts as a conflict."""
+    def note_key(self, section: int, key: bytes) -> int:
+        """Notes a key, whether it has a row or not."""
+    def note_range(self, section: int, low: bytes | None, high: bytes | None) -> int:
+        """Notes the keys from ``low`` to ``high``, with both. None leaves an end open."""
+
+class BoardView:
+    """The board of a shared group, as a worker sees it. It owns ``descriptor``. A simulation passes the node's ``clock``."""
+
+    def __init__(self, descriptor: int, clock: Callable[[], int] | None = None) -> None: ...
+    @property
+    def chosen(self) -> int:
+        """The watermark of the node."""
+    def leased(self) -> int:
+        """Returns the ``need`` of a read that has begun. -1: the node holds no lease, has ended, or has another clock."""
+    def clocks(self) -> tuple[int, int] | None:
+        """Returns the node's clock, and the wall clocks of a majority (0: unknown), in ns. None: only the node can tell."""
+    def allows(self, tracker: Tracker, applied: int, need: int, is_leased: bool) -> bool:
+        """Whether a query on a version with ``applied`` instances has the result that it would have with ``need`` of them.
+
+        Call this after the query. ``is_leased``: ``need`` is from :meth:`leased`, and may cover instances that are still open.
+        """

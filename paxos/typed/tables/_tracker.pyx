@@ -1,0 +1,178 @@
+# cython: language_level=3
+"""Records what a query reads, and compares it with the marks of later instances (rule 95). See the stub _tracker.pyi."""
+import os
+
+cimport cython
+from libc.errno cimport errno
+from libc.stdint cimport int64_t, uint8_t, uint32_t
+from libc.stdlib cimport free, realloc
+from libc.string cimport memcmp, memcpy, memset
+from posix.fcntl cimport F_GETLK, F_UNLCK, F_WRLCK, fcntl, flock
+from posix.mman cimport MAP_FAILED, MAP_SHARED, PROT_READ, mmap, munmap
+from posix.unistd cimport close
+from paxos.native._syscalls cimport boottime
+from paxos.native.engine._board cimport ALL, PREFIX_BYTES, RING_MARKS, Board, Mark, cut_key, fence, hash_of, load
+
+from paxos.syscalls import clock_name
+
+cdef enum:
+    MOST_SPANS = 256                # beyond this number, spans grow instead
+    LEASE_ATTEMPTS = 100            # to read the lease while the engine changes it
+    WALL_NS = 1000000000            # an older offset of the wall clocks is not used
+
+cdef struct Span:
+    uint32_t section
+    uint32_t key                    # the hash of its only key, or ALL
+    uint8_t low[PREFIX_BYTES]       # both ends belong to it
+    uint8_t high[PREFIX_BYTES]
+
+
+def section_id(bytes name not None):
+    return hash_of(name, len(name))
+
+
+cdef inline bint _overlaps(const Span *span, const uint8_t *low, const uint8_t *high) noexcept:
+    """Whether a span has any key from `low` to `high`."""
+    return memcmp(span.low, high, PREFIX_BYTES) <= 0 and memcmp(low, span.high, PREFIX_BYTES) <= 0
+
+
+cdef void _widen(Span *span, const Span *other) noexcept:
+    span.key = ALL
+    if memcmp(other.low, span.low, PREFIX_BYTES) < 0:
+        memcpy(span.low, other.low, PREFIX_BYTES)
+    if memcmp(other.high, span.high, PREFIX_BYTES) > 0:
+        memcpy(span.high, other.high, PREFIX_BYTES)
+
+
+cdef int _add(Tracker tracker, const Span *span) except -1:
+    """Returns the index of the span that has these keys now."""
+    cdef int at
+    for at in range(tracker.count - 1 if tracker.count >= MOST_SPANS else -1, -1, -1):
+        if tracker.spans[at].section == span.section:
+            _widen(&tracker.spans[at], span)
+            return at
+    if tracker.count == tracker.capacity:
+        spans = <Span *>realloc(tracker.spans, (2 * tracker.count + 2) * sizeof(Span))
+        if spans == NULL:
+            raise MemoryError
+        tracker.spans, tracker.capacity = spans, 2 * tracker.count + 2
+    tracker.spans[tracker.count] = span[0]
+    tracker.count += 1
+    return tracker.count - 1
+
+
+cdef bint _has_read(Tracker tracker, const Mark *mark) noexcept:
+    cdef const Span *span
+    cdef int at
+    for at in range(tracker.count):
+        span = &tracker.spans[at]
+        if span.section == mark.section and (
+                mark.key == ALL or (mark.key == span.key if span.key != ALL else _overlaps(span, mark.prefix, mark.prefix))):
+            return True
+    return mark.section == ALL
+
+
+@cython.final
+cdef class Tracker:
+    """See the stub _tracker.pyi."""
+
+    def __dealloc__(self):
+        free(self.spans)
+
+    cpdef void begin(self, bint records) noexcept:
+        self.records, self.reads_context, self.needs_node, self.times = records, False, False, None
+        self.count = self.last_range = 0
+
+    cpdef int note_key(self, uint32_t section, bytes key) except -1:
+        cdef Span span
+        if self.records:
+            span.section, span.key = section, hash_of(key, len(key))
+            cut_key(span.low, key, len(key))
+            memcpy(span.high, span.low, PREFIX_BYTES)
+            _add(self, &span)
+        return 0
+
+    cpdef int note_range(self, uint32_t section, bytes low, bytes high) except -1:
+        cdef Span span
+        if not self.records:
+            return 0
+        span.section, span.key, low = section, ALL, low or b""
+        cut_key(span.low, low, len(low))
+        if high is None:
+            memset(span.high, 0xFF, PREFIX_BYTES)
+        else:
+            cut_key(span.high, high, len(high))
+        cdef Span *last = &self.spans[self.last_range] if self.count else NULL
+        if last != NULL and last.section == section and _overlaps(last, span.low, span.high):
+            _widen(last, &span)
+        else:
+            self.last_range = _add(self, &span)
+        return 0
+
+
+@cython.final
+cdef class BoardView:
+    """See the stub _tracker.pyi."""
+
+    cdef Board *board
+    cdef int descriptor
+    cdef object clock
+    cdef bint has_same_clock
+
+    def __cinit__(self, int descriptor, clock=None):
+        cdef void *board = mmap(NULL, sizeof(Board), PROT_READ, MAP_SHARED, descriptor, 0)
+        cdef int code = errno
+        self.descriptor, self.clock = descriptor, clock
+        if board == MAP_FAILED:
+            raise OSError(code, f"the board of a group cannot be mapped: {os.strerror(code)}")
+        self.board = <Board *>board
+        self.has_same_clock = b"" != clock_name() == <bytes>self.board.clock
+
+    def __dealloc__(self):
+        if self.board != NULL:
+            munmap(self.board, sizeof(Board))
+        close(self.descriptor)
+
+    cdef int64_t now(self) except? -1:
+        return boottime() if self.clock is None else self.clock()
+
+    @property
+    def chosen(self):
+        return load(&self.board.chosen)
+
+    def leased(self):
+        cdef int64_t turn, need, until
+        cdef flock lock
+        memset(&lock, 0, sizeof(lock))
+        lock.l_type, lock.l_len = F_WRLCK, 1
+        for _ in range(LEASE_ATTEMPTS if self.has_same_clock else 0):
+            turn = load(&self.board.lease_turn)
+            need, until = load(&self.board.lease_need), load(&self.board.lease_until)
+            if turn % 2 == 0 and turn == load(&self.board.lease_turn):
+                # The next process of a node may choose values before the lease of a dead one has ended.
+                is_valid = self.now() < until and fcntl(self.descriptor, F_GETLK, &lock) == 0 and lock.l_type != F_UNLCK
+                return need if is_valid else -1
+        return -1
+
+    def clocks(self):
+        cdef int64_t now = self.now(), offset = load(&self.board.wall_offset)
+        return (now, offset and now + offset) if self.has_same_clock and now - load(&self.board.wall_at) < WALL_NS else None
+
+    def allows(self, Tracker tracker not None, int64_t applied, int64_t need, bint is_leased):
+        cdef const Mark *mark
+        if applied >= need:
+            return True
+        if need > load(&self.board.chosen) and not is_leased:       # the chosen value of an instance may still arrive
+            return False
+        if not tracker.records or tracker.reads_context or applied < load(&self.board.known_from):
+            return False
+        cdef int64_t at = load(&self.board.head), first = max(at - RING_MARKS, 0)
+        while at > first:
+            at -= 1
+            mark = &self.board.marks[at % RING_MARKS]
+            if mark.top <= applied:
+                break
+            if applied <= mark.instance < need and _has_read(tracker, mark):
+                return False
+        fence()
+        return load(&self.board.head) - at < RING_MARKS     # otherwise the engine has overwritten marks that may count
