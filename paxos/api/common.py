@@ -3,11 +3,12 @@
 import os
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
-from typing import TYPE_CHECKING, Protocol, Self
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Final, Protocol, Self
+from weakref import WeakValueDictionary
 
 from paxos.config import Options
-from paxos.errors import IF_NO_MEMBER
+from paxos.errors import IF_NO_MEMBER, DirectoryInUse
 from paxos.group.system.shared_folders import shared_folders
 from paxos.native.network._engine import Engine
 from paxos.node.calls.local_group import LocalNode
@@ -18,6 +19,26 @@ if TYPE_CHECKING:
     from paxos.remote.metrics.server import MetricsServer
     from paxos.remote.server.endpoint import Endpoint
     from paxos.remote.server.server import Server
+
+
+#: The nodes that this process has opened, by ``_lock_file``. The pid in that file may be that of another container.
+_NODES: Final[WeakValueDictionary[tuple[int, int], AnyNode]] = WeakValueDictionary()
+
+
+def _lock_file(path: str | os.PathLike[str]) -> tuple[int, int]:
+    found = os.stat(os.path.join(path, "LOCK"))
+    return found.st_dev, found.st_ino
+
+
+def refuse_second_open(path: str | os.PathLike[str]) -> None:
+    """Call this before a node takes its ports. Their errors would blame another process."""
+    node = None
+    with suppress(OSError, TypeError, ValueError):  # the directory is new, or a later check refuses the path
+        node = _NODES.get(_lock_file(path))
+    if node is not None and not (node._local.process.forked or node._runtime.first.closed):
+        raise DirectoryInUse(
+            f"{os.fspath(path)} is in use by a node that this process has opened: use that node, or close() it first"
+        )
 
 
 @contextmanager
@@ -129,8 +150,10 @@ class AnyNode:
         stop = STOPS.get(self._runtime)
         return stop is not None and not self._runtime.first.closed and stop.waits(self._runtime)
 
-    def _opened(self, options: Options, metrics: MetricsServer | None) -> Self:
+    def _opened(self, path: str | os.PathLike[str], options: Options, metrics: MetricsServer | None) -> Self:
         """The last step of ``open``. An ``open`` that fails earlier closes the node without waiting for ``stop_delay``."""
+        with suppress(OSError):  # another task has changed the working directory
+            _NODES[_lock_file(path)] = self
         STOPS[self._runtime] = Stop(options.stop_delay)
         self._runtime.cluster.locator.serve_at(options.serve or "")
         if metrics is not None:

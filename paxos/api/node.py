@@ -3,13 +3,15 @@
 import asyncio
 import os
 import threading
+from collections import deque
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
+from contextlib import suppress
 from contextvars import ContextVar
 from types import TracebackType
 from typing import TYPE_CHECKING, Self, Unpack
 
-from paxos.api.common import AnyNode, Endpoints, Process, metrics_server
+from paxos.api.common import AnyNode, Endpoints, Process, metrics_server, refuse_second_open
 from paxos.api.group import FirstGroup
 from paxos.api.opening import opening
 from paxos.api.waiting import LoopWaiter
@@ -94,6 +96,8 @@ class Node(FirstGroup, AnyNode):
         FirstGroup.__init__(self, local, LoopWaiter(loop, local.refuse_fork))
         self._loop = loop
         self._closing: asyncio.Task[None] | None = None
+        self._stop_steps = deque[Callable[[], object]]([runtime.stop, engine.stop, runtime.close_files])
+        self._stopping = threading.Lock()
         loop.add_reader(engine.fileno(), self._drain)
         self._every_second()
 
@@ -152,10 +156,11 @@ class Node(FirstGroup, AnyNode):
         :raises StorageError: the directory is in use, belongs to another node, or is corrupt.
         """
         refuse_greenlets()
+        refuse_second_open(path)
         checked = Options.make(**options)
         with logs_as(node_id), metrics_server(node_id, checked) as metrics, Endpoints(path, checked) as endpoints:
             node = await cls._open(path, node_id, cluster, state_machine, bind, kinds, checked, endpoints)
-            return node._opened(checked, metrics)
+            return node._opened(path, checked, metrics)
 
     @classmethod
     async def _open(
@@ -223,9 +228,16 @@ class Node(FirstGroup, AnyNode):
 
         With the option ``stop_delay``, the node keeps accepting calls until that delay ends, and answers the calls in flight. If
         you cancel this method meanwhile, the node closes at once.
+
+        After the node's event loop was closed, any other loop may call this method. The node then waits for no call.
         """
         if self._local.process.forked:
             return
+        if self._loop.is_closed():
+            await self._close_without_loop()
+            return
+        if self._closing is None or not self._closing.done():
+            self._waiter.check()
         try:
             while self._serves_on():
                 await asyncio.sleep(POLL_SECONDS)
@@ -242,14 +254,40 @@ class Node(FirstGroup, AnyNode):
             await self._server.stop()
         self._loop.remove_reader(self._engine.fileno())
         self._runtime.first.guard(self._runtime.note_shutdown_checksums)
-        await in_thread(self._runtime.stop)
-        await in_thread(self._engine.stop)
-        await in_thread(self._runtime.close_files)
+        await self._stop()
         self._runtime.close()
         if self._server is not None:
             await self._server.close()
-        if self._metrics is not None:
-            await in_thread(self._metrics.close)
+        await self._close_metrics()
+
+    async def _close_without_loop(self) -> None:
+        """Frees the directory, the ports and the threads. Waking a task of the closed loop raises RuntimeError."""
+        with suppress(RuntimeError):
+            self._runtime.refuse_calls()
+        if self._server is not None:
+            self._server.after_fork()  # as there, no loop can close the connections
+            self._server.handshakes.close()
+            with suppress(RuntimeError):
+                await self._server.stop()
+        await self._stop()
+        with suppress(RuntimeError):
+            self._runtime.close()
+        await self._close_metrics()
+
+    async def _close_metrics(self) -> None:
+        metrics, self._metrics = self._metrics, None
+        if metrics is not None:
+            await asyncio.shield(in_thread(metrics.close))
+
+    async def _stop(self) -> None:
+        """Runs the steps that block, each once and in order, even if the end of the loop has interrupted an earlier close."""
+
+        def step() -> object:
+            with self._stopping:
+                return self._stop_steps.popleft()() if self._stop_steps else None
+
+        while self._stop_steps:
+            await in_thread(step)
 
     async def __aenter__(self) -> Self:
         return self

@@ -9,7 +9,7 @@ from contextvars import copy_context
 from types import TracebackType
 from typing import Final, Self, Unpack
 
-from paxos.api.common import AnyNode, Endpoints, metrics_server
+from paxos.api.common import AnyNode, Endpoints, metrics_server, refuse_second_open
 from paxos.api.group import SyncFirstGroup
 from paxos.config import NodeOptions, Options
 from paxos.group.tasks.completion import FOREVER_NS
@@ -77,6 +77,7 @@ class SyncNode(SyncFirstGroup, AnyNode):
     ) -> Self:
         """Opens a node. Parameters and errors are those of :meth:`paxos.Node.open`."""
         refuse_greenlets()
+        refuse_second_open(path)
         checked = Options.make(**options)
         with logs_as(node_id), metrics_server(node_id, checked) as metrics, Endpoints(path, checked) as endpoints:
             known, waited = Kinds(state_machine, kinds), 0  # validate first: a node that cannot start must not join
@@ -100,7 +101,7 @@ class SyncNode(SyncFirstGroup, AnyNode):
                 node.close()
                 raise
             _open.add(node)
-            return node._opened(checked, metrics)
+            return node._opened(path, checked, metrics)
 
     def _run(self) -> None:
         poll = select.poll()
