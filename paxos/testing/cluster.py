@@ -64,7 +64,6 @@ from paxos.testing.simbackground import SimBackground, SimMaker, SimWorkers
 from paxos.testing.simfolders import SimFolder, TemporaryFolder, image_of
 from paxos.testing.simlinks import Link, Links, each_direction
 from paxos.typed._call_limit import CallClock
-from paxos.typed.bookkeeping import applied_state
 from paxos.typed.replicated import Replicated
 from paxos.typed.write_sets._write_set_applier import write_sets_of
 
@@ -259,8 +258,8 @@ class _Manager(CheckpointManager):
             write_sets_of(self._state.machines.system).watchers.append(self._on_write_set)
 
     def _on_write_set(self, instance: int, write_set: WriteSet, is_valid: bool) -> None:
-        machines = {id_: each for id_, each in self._state.by_id.items() if isinstance(each, Replicated)}
-        checksums = {id_: applied_state(each).checksum() for id_, each in machines.items()} if is_valid else None
+        states = write_sets_of(self._state.machines.system).states
+        checksums = {id_: each.checksum() for id_, each in states.items()} if is_valid else None
         self._replica.cluster.compare_write_set(self._replica.id, self._engine.id, instance, write_set, checksums)
 
     def _note_verified(self) -> None:

@@ -13,7 +13,7 @@ value with it is applied any more.
 
 import struct
 from collections.abc import Callable, Sequence
-from functools import partial
+from functools import Placeholder, partial
 from typing import Final
 
 import msgspec
@@ -79,13 +79,15 @@ class KeyTable:
     The answer to a batch is DONE with a list of results. Or it is NOT_KEPT, and the list has codes in place of some results.
     """
 
-    __slots__ = ("_asked", "_old_expiry", "_store", "lifetime", "limit")
+    __slots__ = ("_asked", "_old_expiry", "_store", "forget", "lifetime", "limit")
 
     def __init__(self) -> None:
         self.lifetime = LIFETIME_NS
         self.limit = MOST_KEYS
         self._old_expiry = 0  # the latest possible expiry of calls that began under an earlier lifetime setting
         self._store = KeyStore(RESULT_BUDGET_BYTES)
+        #: Forgets the oldest keys that have expired. Each write set calls it, so it runs no Python code.
+        self.forget: Callable[[int], None] = partial(self._store.forget, Placeholder, KEYS_AT_ONCE)
         self._asked: _Asked = {}
 
     def __len__(self) -> int:
@@ -108,10 +110,6 @@ class KeyTable:
         is_default = not self._old_expiry  # each `set_lifetime` raises it
         has_room = len(self._store) + count <= self.limit // SPARE_DIVISOR
         return now + LONG_LIFETIME_NS - LIFETIME_NS if is_default and has_room else now
-
-    def forget(self, time: int) -> None:
-        """Forgets the oldest keys that have expired."""
-        self._store.forget(time, KEYS_AT_ONCE)
 
     def take(
         self,

@@ -61,6 +61,7 @@ class PartTable:
 
     def __init__(self) -> None:
         self._waiting: dict[int, _Waiting] = {}
+        self.clear = self._waiting.clear  # each write set calls it, so it runs no Python code
 
     def __len__(self) -> int:
         """The number of values with waiting parts."""
@@ -72,9 +73,6 @@ class PartTable:
             return
         for node in [node for node, waiting in self._waiting.items() if instance - waiting.used > LIFETIME_INSTANCES]:
             del self._waiting[node]
-
-    def clear(self) -> None:
-        self._waiting.clear()
 
     def add(self, instance: int, record: ValuePart) -> bool:
         """Stores a part. Returns False if its value is too large."""
