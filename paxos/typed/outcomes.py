@@ -13,6 +13,7 @@ begins with the byte 0xC1, with which no value begins, and a letter:
 
 The *parts* of an exception are a plain tuple; see :func:`_exception_parts`. The caller may run another release, and the bytes may
 be forged. So the decoder checks the parts, imports nothing, and rebuilds an exception only from classes that are already loaded.
+The last frames travel as one more attribute, so each release can read the parts. Only the leader encodes a command's outcome.
 """
 
 import builtins
@@ -21,10 +22,11 @@ import itertools
 import sys
 from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, Sequence, ValuesView
 from operator import methodcaller
-from types import MappingProxyType
+from types import MappingProxyType, TracebackType
 from typing import Any, Final, NamedTuple
 
 from paxos.errors import Applied, CommandFailed, InvalidValue, VersionRefused, error_text
+from paxos.group.system.answers import MAX_RESULT_BYTES
 from paxos.machine.calls import split_user
 from paxos.old_formats import error_class
 from paxos.typed.codec._values import MOST_BYTES, hashable
@@ -33,6 +35,7 @@ from paxos.typed.codec.class_codec import ClassCodec
 from paxos.typed.codec.classes import slots_in, type_name
 from paxos.typed.codec.errors import Malformed, MissingResource, TooLarge, Unknown, Unstorable
 from paxos.typed.codec.texts import path_to
+from paxos.typed.frames import frames_of, traceback_of
 from paxos.typed.tables.table import SortedMapping
 
 _MARK: Final = b"\xc1"  # no value begins with this byte
@@ -41,9 +44,14 @@ _HEAD_BYTES: Final = 2  # the mark and the letter
 _GROUP_LEVELS: Final = 8  # levels of exception groups
 _LARGEST_ERROR_BYTES: Final = 1 << 20  # the exception of a query may have the whole state in it
 _LARGEST_FAILURE_BYTES: Final = 4000  # small, because the outcome is stored for retries of the call
+_FRAMES: Final = "_paxos_frames"  # the attribute that has the result of `frames_of`
+_PLAIN: Final = ClassCodec((), {})
 _MAIN: Final = "__main__", "__mp_main__"
 _BUILT_IN: Final = {name: cls for name, cls in vars(builtins).items() if name.endswith("Error")}
 _USE_THEIR_CLASS: Final = ". Run the nodes' release in this process, and call the nodes' own class, not its base class"
+_NOT_DECLARED_THERE: Final = (
+    ". Only the caller's class declares it: deploy that. If it was defined again, open the node again"
+)
 _ITERATOR: Final = b"i"
 _MOST_ITEMS: Final = 10_000_000  # items; a generator may be infinite
 _FIRST_ITEMS: Final = 16
@@ -165,7 +173,11 @@ def failed(error: BaseException, codec: ClassCodec) -> bytes:
 
 def raised(error: BaseException, codec: ClassCodec) -> bytes:
     """Returns the outcome of a command that has raised a declared exception."""
-    return _outcome(_RAISED, codec.encode_result(_exception_parts(error, codec, _GROUP_LEVELS)))
+    parts = _exception_parts(error, codec, _GROUP_LEVELS)
+    outcome = _outcome(_RAISED, codec.encode_result(_with_frames(parts, error)))
+    if len(outcome) > MAX_RESULT_BYTES >= len(bare := _outcome(_RAISED, codec.encode_result(parts))):
+        return bare  # a key keeps only a short outcome, and the frames must not cost a retry its exception
+    return outcome
 
 
 def raised_by_query(error: BaseException, codec: ClassCodec) -> bytes:
@@ -176,12 +188,32 @@ def raised_by_query(error: BaseException, codec: ClassCodec) -> bytes:
 def _bounded_exception(letter: bytes, error: BaseException, codec: ClassCodec, largest: int, characters: int) -> bytes:
     """Cuts an exception of more than ``largest`` bytes down to its classes and the first ``characters`` of its text."""
     parts = _exception_parts(error, codec, _GROUP_LEVELS)
-    data = codec.encode_result(parts)
+    data = codec.encode_result(_with_frames(parts, error))
     if len(data) > largest:
         classes = parts[0]
         text = error_text(error)[:characters]
-        data = codec.encode_result((classes, text, [codec.encode_result(text)], {}, None))
+        data = codec.encode_result(_with_frames((classes, text, [codec.encode_result(text)], {}, None), error))
     return _outcome(letter, data)
+
+
+def _with_frames(parts: Any, error: BaseException) -> Any:
+    if not (frames := frames_of(error)):
+        return parts
+    return *parts[:3], parts[3] | {_FRAMES: _PLAIN.encode_result(frames)}, parts[4]
+
+
+def without_frames(result: object) -> object:
+    """Returns the result of a write, or a list of them, for a user who may not read the group (rule 65)."""
+    return type(result)(map(_without_frames, result)) if isinstance(result, list) else _without_frames(result)
+
+
+def _without_frames(result: object) -> object:
+    if type(result) is bytes and result.startswith((_MARK + _RAISED, _MARK + _FAILED)):
+        with contextlib.suppress(Malformed, MissingResource):  # a state machine of bytes may return anything
+            parts = _PLAIN.decode_result(result, _HEAD_BYTES)
+            if _are_exception_parts(parts, _GROUP_LEVELS, set()) and parts[3].pop(_FRAMES, None):
+                return result[:_HEAD_BYTES] + _PLAIN.encode_result(parts)
+    return result
 
 
 def _exception_parts(error: BaseException, codec: ClassCodec, levels: int) -> tuple[object, ...]:
@@ -303,7 +335,9 @@ def _decoded(
         parts = _decode_value(data, _HEAD_BYTES, codecs)
         if not _are_exception_parts(parts, _GROUP_LEVELS, set()):
             raise _NoResult("this process cannot read its exception")
-        raise _rebuild_exception(parts, codecs, declared) if letter == _RAISED else _command_failed(parts, what, codecs)
+        if letter == _RAISED:
+            raise _rebuild_exception(parts, codecs, declared)
+        raise _command_failed(parts, what, codecs, declared or ())
     text = data[_HEAD_BYTES:].decode("utf-8", "replace")
     if letter == _REFUSED:
         raise VersionRefused(f"{what} {text}")
@@ -402,25 +436,35 @@ def _rebuild_exception(
         for cls in named:
             try:
                 values = {key: value(each) for key, each in attributes.items()}
-                return _new_exception(cls, arguments if is_raised_class else [text], values)
+                traceback = traceback_of(values.pop(_FRAMES, None))
+                return _new_exception(cls, arguments if is_raised_class else [text], values, traceback)
             except TypeError, ValueError, AttributeError, OverflowError:
                 continue  # a compiled class may need more than its arguments
     raise _NoResult(f"it has raised {classes[0][1]}: {text}. This process does not know that class")
 
 
-def _command_failed(parts: Any, what: str, codecs: Sequence[ClassCodec]) -> CommandFailed:
+def _command_failed(
+    parts: Any, what: str, codecs: Sequence[ClassCodec], declared: Sequence[type[BaseException]]
+) -> CommandFailed:
     """Returns the error for an undeclared exception."""
     classes, text, *_ = parts
     module, name = error_class(*classes[0])
     cause = f"{name}: {text}" if text else name
-    error = CommandFailed(f"{what} has raised {cause}. Nothing was changed")
+    advice = (
+        _NOT_DECLARED_THERE
+        if (module, name) in [_class_names(each)[0] for each in declared if each.__module__ != "builtins"]
+        else ""
+    )
+    error = CommandFailed(f"{what} has raised {cause}. Nothing was changed{advice}")
     known = _BUILT_IN.get(name, Exception) if module == "builtins" else Exception  # a search of all classes is slow
     with contextlib.suppress(_NoResult):  # the cause is optional: the message already names the exception
         error.__cause__ = _rebuild_exception(parts, codecs, [known])
     return error
 
 
-def _new_exception(cls: type[BaseException], arguments: list[Any], attributes: dict[str, Any]) -> BaseException:
+def _new_exception(
+    cls: type[BaseException], arguments: list[Any], attributes: dict[str, Any], traceback: TracebackType | None
+) -> BaseException:
     """Makes an exception with the ``__new__`` of its built-in base, so that no constructor of the user runs."""
     built_in: Any = next(each for each in cls.__mro__ if each.__module__ == "builtins")
     error: BaseException = built_in.__new__(cls, *arguments)
@@ -431,4 +475,4 @@ def _new_exception(cls: type[BaseException], arguments: list[Any], attributes: d
             slots[name].__set__(error, value)
         else:
             vars(error)[name] = value
-    return error
+    return BaseException.with_traceback(error, traceback)

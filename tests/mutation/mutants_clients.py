@@ -271,6 +271,14 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         hunt="test remote/server/test_permits.py::test_a_tenant_uses_its_groups_but_chooses_no_voters",
     ),
     Mutant(
+        "frames-for-each-user",
+        "65: a user who may not read sees the frames of an exception",
+        "typed/outcomes.py:_without_frames",
+        "parts[3].pop(_FRAMES, None)",
+        "False",
+        hunt="test typed/test_tracebacks.py::test_only_a_user_who_may_read_gets_frames",
+    ),
+    Mutant(
         "error-quotes-data",
         "65: each user sees the exception of a state machine",
         "remote/server/server.py:shown",

@@ -93,6 +93,7 @@ from paxos.remote.server.permits import error_without_data, hidden, lacking_grou
 from paxos.remote.server.port import PortClients, PortConnection
 from paxos.remote.server.rpc_handlers import serve_rpc
 from paxos.remote.server.users import DEFAULT, NOBODY, digest_of
+from paxos.typed.outcomes import without_frames
 
 # The positions of the words in a CALL. The arguments come after them.
 _NUMBER, _GROUP, _NAME, _TIMEOUT, _ARGUMENTS = range(1, 6)
@@ -601,6 +602,8 @@ class _Reply:
         return self._ended
 
     def set_result(self, result: object, /) -> None:
+        if READ not in self._connection.user.commands:
+            result = without_frames(result)
         if type(result) is Outcomes:
             self._send(result.encode(_RESULT_BYTES - self._connection.outbox.held, self._connection.shown))
             return

@@ -156,7 +156,10 @@ def test_calls_and_outcomes() -> None:
     raised = outcome(Shop.put(0, 0).data)
     classes = [(__name__, "Empty"), ("builtins", "Exception"), ("builtins", "BaseException")]
     assert raised[:2] == b"\xc1e"
-    assert Shop.put(0).method.result(raised[2:]) == (classes, "7", [b"\x07"], {}, None)
+    parts = Shop.put(0).method.result(raised[2:])
+    ((module, function, line),) = Shop.put(0).method.result(parts[3].pop("_paxos_frames"))
+    assert (module, function, type(line)) == (__name__, "put", int)
+    assert parts == (classes, "7", [b"\x07"], {}, None)
 
 
 def stream(data: bytes) -> bytes:
