@@ -10,6 +10,7 @@ class StubEngine:
     """Stands for the first group of node 1 in a bootstrapped cluster of three, and for the node itself."""
 
     id, node_id, restart_count, incarnation = 0, 1, 1, f"{1:016x}" * 2
+    _read_token = 0
 
     @property
     def node(self) -> Self:
@@ -23,6 +24,10 @@ class StubEngine:
 
     def majority_wall_offset(self) -> int:
         return 0
+
+    def next_read_token(self) -> int:
+        self._read_token += 1
+        return self._read_token
 
     def new_meter(self) -> Meter:
         return Meter()

@@ -22,6 +22,8 @@ cdef extern from * nogil:
 cdef enum:
     RING_MARKS = 1024
     PREFIX_BYTES = 40
+
+cdef enum Wildcard:
     ALL = 0                         # as a section: the whole state. As the hash of a key: the whole section
 
 cdef struct Mark:

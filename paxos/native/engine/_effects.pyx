@@ -154,6 +154,8 @@ cdef void execute_effects(Host *h, Outbox *out, HostedGroup *g) noexcept nogil:
         busy_wake(h, g)
     if out.count == 0:
         return
+    if g != NULL and g.sharing != NULL:
+        h.sharing.step(g, out)      # workers must see the marks before the lease covers them, or a frame leaves (rule 95)
     if g != NULL and (g.replica.members.lease or g.leased):
         # Python must have the new lease and watermark before any frame of this step is sent. Other nodes may act on
         # such a frame at once, for example on a promise. With the old lease, a read at this node could then be stale.
@@ -228,7 +230,9 @@ cdef void execute_effects(Host *h, Outbox *out, HostedGroup *g) noexcept nogil:
             event.a = e.code
             event.b = e.instance
             event.instance = e.end
-        elif e.type == EFFECT_READ_INDEX:
+        elif e.type == EFFECT_READ_INDEX and (g.python_token or not g.own_token):
+            if e.after >= g.python_token:
+                g.python_token = 0
             event = queues_event(&h.queues, EVENT_READ_INDEX, group)
             g.read_index = max(g.read_index, e.instance)
             event.instance = e.instance
@@ -244,6 +248,8 @@ cdef void tell_lease(Host *h, HostedGroup *g) noexcept nogil:
     cdef int64_t until = leadership_lease(g.replica)
     g.leased = until != 0
     queues_lease(&h.queues, g.id, g.replica.chosen, until)
+    if g.sharing != NULL:
+        h.sharing.lease(g, g.replica.chosen, until)
 
 
 # ---- members ----

@@ -50,7 +50,9 @@ cdef HostedGroup *groups_add(Host *h, uint32_t id) noexcept nogil:
     return g
 
 
-cdef void _free(HostedGroup *g) noexcept nogil:
+cdef void _free(Host *h, HostedGroup *g) noexcept nogil:
+    if g.sharing != NULL:
+        h.sharing.end(h, g)
     cache_free(g)
     held_free(&g.held)
     index_free(&g.index)
@@ -62,7 +64,7 @@ cdef void _free(HostedGroup *g) noexcept nogil:
 cdef void groups_free(Host *h) noexcept nogil:
     cdef uint32_t i
     for i in range(h.group_count):
-        _free(h.groups[i])
+        _free(h, h.groups[i])
     free(h.groups)
     free(h.busy)
     free(h.timers)
@@ -192,7 +194,7 @@ cdef void groups_drop(Host *h, uint32_t id) noexcept nogil:
         h.outside -= g.outside
         h.awaits_checkpoint -= g.awaits_checkpoint
         busy_remove(h, g)
-        _free(g)
+        _free(h, g)
 
 
 cdef void groups_log(Host *h) noexcept nogil:

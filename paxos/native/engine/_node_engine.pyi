@@ -105,6 +105,8 @@ class NodeEngine:
         """Names the ids that have been members. Until the first call, the node takes a table only from a member (rule 30)."""
     def set_wall_clock(self, offset: int) -> None:
         """Says that the wall clock shows ``now() + offset``, in ns. From the first call on, each new batch gets a timestamp."""
+    def next_read_token(self) -> int:
+        """Returns a new token for :meth:`GroupEngine.ask_read`. The engine draws from the same numbers for workers."""
     def majority_wall_offset(self) -> int:
         """``now()`` plus this many ns is the time that the wall clocks of a majority have reached. 0: not known yet."""
 

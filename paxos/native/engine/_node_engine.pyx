@@ -31,7 +31,7 @@ from paxos.native.engine._round cimport host_free, host_restore, host_restore_fi
 from paxos.native.log._data_dir cimport DataDir
 from paxos.native.log._segments cimport LogStore
 from paxos.native.engine._receiver cimport Callers, receive_events
-from paxos.native.engine._state cimport Host, HostedGroup, LinkStatistics
+from paxos.native.engine._state cimport Host, HostedGroup, LinkStatistics, next_read_token
 from paxos.native.log._log_writer cimport index_chain
 from paxos.native.protocol._starts cimport starts_own
 from paxos.native.engine._pending_proposals cimport (
@@ -467,6 +467,9 @@ cdef class NodeEngine:
     def set_wall_clock(self, int64_t offset):
         if not self.stopped:
             queues_order(&self.host.queues, 0, ORDER_WALL, 0, <uint64_t>offset, 0, NULL)
+
+    def next_read_token(self):
+        return next_read_token(self.host)
 
     def majority_wall_offset(self):
         return 0 if self.stopped else shared_get(&self.host.peer_clocks[<int>NO_ROW].offset)

@@ -19,10 +19,10 @@ from paxos.native.engine._queues cimport (
     ORDER_CORRUPT_SEGMENT, ORDER_DELIVER, ORDER_FORMER_MEMBERS, ORDER_GROUP_DROP, ORDER_GROUP_MAKE, ORDER_INSTALL,
     ORDER_LEASE, ORDER_MARKS, ORDER_MEMBERS, ORDER_PEER_MESSAGE, ORDER_PROMOTE_ONLY, ORDER_READ, ORDER_TIMESTAMPS,
     ORDER_STEP_LOG, ORDER_STOP_VOTING, ORDER_TRANSFER, ORDER_ABSTAIN, ORDER_OFFER, ORDER_WALL, ORDER_TRIM_LOG, Order,
-    queues_event, queues_orders,
+    ORDER_SHARING, queues_event, queues_orders,
 )
 from paxos.native.engine._stalls cimport stalls_host_is_free
-from paxos.native.engine._state cimport PEER_BACKLOG_BYTES, HostedGroup, group_of
+from paxos.native.engine._state cimport PEER_BACKLOG_BYTES, HostedGroup, group_of, next_read_token
 from paxos.native.engine._step_log cimport step_log_switch
 from paxos.native.log._log_writer cimport index_chain
 from paxos.native.protocol._bootstrap cimport STATE_BOOTSTRAPPED
@@ -129,6 +129,8 @@ cdef bint _for_node(Host *h, const Order *o) noexcept nogil:
         groups_make(h, o.group, o.value)
     elif o.type == ORDER_GROUP_DROP:
         groups_drop(h, o.group)
+    elif o.type == ORDER_SHARING:
+        h.sharing.order(h, o)
     else:
         return False
     return True
@@ -173,7 +175,10 @@ cdef void _for_group(Host *h, HostedGroup *g, const Order *o) noexcept nogil:
     elif o.type == ORDER_TRIM_LOG:
         prune_base(h, g, o.instance)
     elif o.type == ORDER_READ:
-        replica_read(g.replica, h.now, o.instance)
+        g.python_token = o.instance
+        if o.instance < g.own_token:    # a question for workers has overtaken this order, and the leader ignores lower tokens
+            g.python_token = g.own_token = next_read_token(h)
+        replica_read(g.replica, h.now, g.python_token)
     elif o.type == ORDER_TRANSFER:
         # If the handover cannot begin, nothing changes, and the call in Python ends with a timeout.
         if o.chain or would_keep_leading(g.replica, o.node):    # o.chain: transfer regardless of priorities

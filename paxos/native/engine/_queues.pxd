@@ -106,6 +106,7 @@ cdef enum OrderType:
     ORDER_OFFER = 23                # the answer to EVENT_LEADER_BUSY
     ORDER_ADDRESS = 24              # the member `node`, which had no address, has one now. value: HOST:PORT, ended by 0
     ORDER_FORMER_MEMBERS = 25       # value: Host.former_members
+    ORDER_SHARING = 26              # for SharingHooks.order
 
 cdef struct Order:
     int type

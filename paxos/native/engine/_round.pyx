@@ -480,6 +480,8 @@ cdef void pump(Host *h) noexcept nogil:
                 g.replica.python_paused = not g.delivers
                 g.replica.python_works = shared_get(&h.queues.working) == <int64_t>g.id + 1
                 g.replica.host_is_busy = stalls_host_is_busy(&h.queues.stalls, h.now)
+            if g.sharing != NULL:
+                h.sharing.pump(h, g)
             before = g.replica.next_instance
             replica_pump(g.replica, h.now)
             if holds_requests(g.replica):

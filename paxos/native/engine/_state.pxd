@@ -7,15 +7,21 @@ their own versions of these interfaces.
 Only one thread at a time may use a Host. The exceptions are Host.timings and Host.queues; see _queues for its rules.
 """
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from paxos.native._syscalls cimport Poller
 from paxos.native.engine._histogram cimport Histogram
 from paxos.native.engine._ids cimport Ids, ids_get
-from paxos.native.engine._queues cimport Queues, Status, Submission
+from paxos.native.engine._queues cimport Order, Queues, Status, Submission
 from paxos.native.protocol._bootstrap cimport Bootstrap
 from paxos.native.engine._prefetch cimport prefetch
 from paxos.native.protocol._links cimport LinkState
 from paxos.native.protocol._replica cimport Options, Replica
 from paxos.native.log._log_writer cimport Highs, Index, Store
-from paxos.native.protocol._types cimport Ballot, Dropped, Effect, FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY, Frame, Membership, Value
+from paxos.native.protocol._types cimport (
+    Ballot, Dropped, Effect, FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY, Frame, Membership, Outbox, Value,
+)
+
+cdef extern from * nogil:
+    uint64_t _add_and_fetch "__sync_add_and_fetch"(uint64_t *address, uint64_t number)
 
 cdef enum:
     TAIL_VALUES = 4096              # maximum number of chosen values in memory for Python; a power of two
@@ -64,6 +70,7 @@ cdef struct Told:                   # the replica's state as last reported in th
 cdef struct HostedGroup:
     uint32_t id                     # 0: the first group, which every node has
     Replica *replica                # NULL until the cluster is bootstrapped
+    Value *sharing                  # NULL unless workers read the rows of this group; see _sharing
     bint begun                      # true after the replica was started
     bint delivers                   # true while chosen values are delivered to Python
     bint has_marks                  # true if Python stores a state on disk, which must not get ahead of the log (rule 93)
@@ -101,6 +108,8 @@ cdef struct HostedGroup:
     int64_t trip_begun
     uint64_t cursor                 # the next instance that will be queued for Python
     uint64_t read_index             # the highest read index passed to Python; reads wait for the instances below it
+    uint64_t own_token              # the last read token that the engine has drawn itself
+    uint64_t python_token           # Python waits for the answer to this token; 0: to none
     Value **tail                    # the newest chosen values: instances tail_first, tail_first + 1, …; may be NULL
     uint64_t tail_first
     uint64_t tail_count
@@ -160,10 +169,21 @@ cdef struct HostHooks:              # functions that differ between the engine a
     void (*watch)(void *context, Host *h, HostedGroup *g, const Effect *e) noexcept nogil
     void *context
 
+cdef struct SharingHooks:           # see _sharing
+    void (*order)(Host *h, const Order *o) noexcept nogil
+    void (*listen)(Host *h, void *seat) noexcept nogil                      # the socket of a seat is readable
+    void (*step)(HostedGroup *g, const Outbox *out) noexcept nogil          # before any effect of a step
+    void (*lease)(HostedGroup *g, uint64_t need, int64_t until) noexcept nogil
+    void (*pump)(Host *h, HostedGroup *g) noexcept nogil                    # in each round of a busy group
+    void (*end)(Host *h, HostedGroup *g) noexcept nogil
+
 cdef struct Host:
     Queues queues
     NetworkLink link
     HostHooks hooks
+    const SharingHooks *sharing     # Python sets it before its first ORDER_SHARING
+    Poller *poller                  # NULL in the simulator
+    uint64_t read_tokens            # see next_read_token
     bint step_log                   # true while the debug log of the protocol is on
     Bootstrap bootstrap
     HeldQueue bootstrap_held
@@ -266,6 +286,11 @@ cdef struct Host:
 cdef inline HostedGroup *group_of(const Host *h, uint32_t id) noexcept nogil:
     """Returns a group of this node, or NULL."""
     return h.groups[0] if id == 0 else <HostedGroup *>ids_get(&h.ids, id)
+
+
+cdef inline uint64_t next_read_token(Host *h) noexcept nogil:
+    """Python and the engine share this counter. So the answer to a token holds for all reads that have drawn a lower one."""
+    return _add_and_fetch(&h.read_tokens, 1)
 
 
 cdef inline bint shows_life(const Frame *frame) noexcept nogil:

@@ -723,6 +723,7 @@ cdef void native_run(Native *n) noexcept nogil:
     n.host.store.context = &n.host
     n.host.store.spares.between = long_write_pause
     n.host.store.spares.context = &n.host
+    n.host.poller = &n.net.poller
     round_start(&n.host, clock_now(&n.host.queues.clock))
     while True:
         net_poll(&n.net, timeout)
@@ -748,6 +749,7 @@ cdef void native_run(Native *n) noexcept nogil:
         greet(n)
         report_missing_cluster(n)
         if round_steps(&n.host):
+            n.host.poller = NULL    # it is closed before the seats are
             return
         if round_writes(&n.host):
             round_write(&n.host)

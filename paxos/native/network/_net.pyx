@@ -29,6 +29,7 @@ from paxos.native.network._conn cimport (
     conn_new, drop, note, note_as, note_connect_failure, options,
 )
 from paxos.native.engine._queues cimport Queues, queues_log
+from paxos.native.engine._state cimport Host
 from paxos.native.log._reserve cimport LOG_DESCRIPTORS, reserve_lend, reserve_refill
 from paxos.native.network._dial_peers cimport connected, dial_due, dial_failed, dial_to
 from paxos.native.network._gate cimport gate_admits, gate_charge, gate_clock, gate_pause, gate_tick
@@ -443,6 +444,7 @@ cdef bint net_poll(Net *net, int timeout_ms) noexcept nogil:
     cdef int n
     cdef int i
     cdef Conn *conn
+    cdef Host *host = <Host *>net.queues    # they are its first field
     n = poller_wait(&net.poller, events, timeout_ms)
     if n < 0:
         if errno != EINTR:
@@ -454,6 +456,9 @@ cdef bint net_poll(Net *net, int timeout_ms) noexcept nogil:
             take_connection(net)
             continue
         if events[i].owner == NULL:     # another thread has woken the engine
+            continue
+        if <size_t>events[i].owner & 1:     # a seat of a worker; see engine/_sharing
+            host.sharing.listen(host, <char *>events[i].owner - 1)
             continue
         conn = <Conn *>events[i].owner
         if conn.state == CONN_CLOSED:

@@ -16,6 +16,8 @@ class Tracker:
 
     def begin(self, records: bool) -> None:
         """Forgets the last query. Without ``records``, it notes no keys, and each later instance counts as a conflict."""
+    def note_context(self, times: tuple[int, int] | None = None, needs_node: bool = False) -> None:
+        """Notes a read of ``self.paxos``."""
     def note_key(self, section: int, key: bytes) -> int:
         """Notes a key, whether it has a row or not."""
     def note_range(self, section: int, low: bytes | None, high: bytes | None) -> int:

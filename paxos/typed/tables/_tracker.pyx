@@ -16,7 +16,7 @@ from paxos.native.engine._board cimport ALL, PREFIX_BYTES, RING_MARKS, Board, Ma
 from paxos.syscalls import clock_name
 
 cdef enum:
-    MOST_SPANS = 256                # beyond this number, spans grow instead
+    MOST_RANGES = 256               # beyond this number, spans grow instead
     LEASE_ATTEMPTS = 100            # to read the lease while the engine changes it
     WALL_NS = 1000000000            # an older offset of the wall clocks is not used
 
@@ -47,7 +47,7 @@ cdef void _widen(Span *span, const Span *other) noexcept:
 cdef int _add(Tracker tracker, const Span *span) except -1:
     """Returns the index of the span that has these keys now."""
     cdef int at
-    for at in range(tracker.count - 1 if tracker.count >= MOST_SPANS else -1, -1, -1):
+    for at in range(tracker.count - 1 if tracker.count >= MOST_RANGES else -1, -1, -1):
         if tracker.spans[at].section == span.section:
             _widen(&tracker.spans[at], span)
             return at
@@ -82,6 +82,9 @@ cdef class Tracker:
     cpdef void begin(self, bint records) noexcept:
         self.records, self.reads_context, self.needs_node, self.times = records, False, False, None
         self.count = self.last_range = 0
+
+    def note_context(self, times=None, bint needs_node=False):
+        self.reads_context, self.times, self.needs_node = True, times or self.times, needs_node or self.needs_node
 
     cpdef int note_key(self, uint32_t section, bytes key) except -1:
         cdef Span span

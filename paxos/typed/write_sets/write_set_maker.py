@@ -37,6 +37,7 @@ from paxos.native.engine.engine_events import GivenRequest
 from paxos.node.cluster.extension import GroupHost
 from paxos.typed._call_context import IN_CALL
 from paxos.typed.releases.eligibility import Eligibility
+from paxos.typed.tables.tracking import pack_facts
 from paxos.typed.write_sets._branch import Branch
 from paxos.typed.write_sets._write_set_applier import write_sets_of
 from paxos.typed.write_sets._write_set_loop import MISSED_NS, SLICE_NS, WriteSetLoop
@@ -170,6 +171,11 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
             if IN_CALL.get():
                 _QUERY_TIMES.set(present)  # so the times stand still in a query, as in a command
         return present
+
+    def query_facts(self) -> bytes:
+        times = self._agreed.times
+        runs_on = self._ballot[0] and self._restores == self._applier.restores and not self.misses_time
+        return pack_facts(self._agreed.context, times.steady, times.time, self._since if runs_on else None)
 
     def _missed_ns(self) -> int:
         """Returns by how much the wall clocks have advanced more since the last write set than this node has measured."""

@@ -1,0 +1,22 @@
+import socket
+from typing import Final
+
+from paxos.native.engine._node_engine import GroupEngine
+
+BOARD_BYTES: Final[int]
+
+class SharedGroup:
+    """Lets the engine serve the workers that read the rows of a typed group themselves. It replaces an earlier one of the group.
+
+    ``descriptor`` is a new file of ``BOARD_BYTES`` for the board. Seal it against writes only afterwards. Raises OSError.
+    """
+
+    def __init__(self, engine: GroupEngine, descriptor: int) -> None: ...
+    def add_seat(self) -> socket.socket:
+        """Returns the worker's end of a new seat. The engine forgets the seat when that end is closed."""
+    def published(self, applied: int | None) -> None:
+        """Call this after workers can see a version with so many instances. None: they can see no version."""
+    def wake(self) -> None:
+        """Makes the engine look at the seats. A real engine notices their messages by itself."""
+    def close(self) -> None:
+        """Ends all seats, and the lease on the board. So does the end of the group or of the engine."""
