@@ -254,7 +254,7 @@ class _GroupBuilder:
         self._node_id, self._incarnation = engine.node_id, engine.incarnation
         self._process_id = f"{engine.incarnation} {engine.restart_count}"
         # A group that returns to this node is built again. Its requests and values must not reuse earlier numbers.
-        self._builds, self._read_tokens = itertools.count(), itertools.count(1)
+        self._builds, self._read_tokens = itertools.count(), iter(engine.next_read_token, 0)
 
     def first(self, table: GroupTable) -> GroupRuntime:
         """Returns the first group. The table of groups is one of its state machines."""
