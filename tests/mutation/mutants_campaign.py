@@ -31,7 +31,8 @@ CAMPAIGN: Final[tuple[Mutant, ...]] = (
         "typed/write_sets/_write_set_applier.pyx:_apply",
         "if is_valid else []",
         "if is_valid else [self._answer(each, record.steady) if each.outcomes and all(["
-        "type(one) is bytes and one[:2] in (b'\\xc1e', b'\\xc1t') for one in each.outcomes]) else VOID for each in record.requests]",
+        "type(one) is bytes and one[:2] in (b'\\xc1e', b'\\xc1t') for one in each.outcomes]) "
+        "else VOID for each in record.requests]",
         hunt="clients",
         seeds=3000,
     ),
