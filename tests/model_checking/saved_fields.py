@@ -94,13 +94,20 @@ LEFT_OUT: Final[dict[str, str]] = {
     "Replica.wants_transfer": "no scope has requests",
     "Replica.ask_transfer_at": "no scope has requests",
     "Replica.spared_until": "no scope has requests",
+    **dict.fromkeys(
+        (
+            "Replica.asking", "Replica.quorum_at", "Replica.inherited_at", "Replica.holders", "Replica.share_asked",
+            "Replica.share_record", "Replica.share_from", "Replica.share_index", "Replica.share_ballot",
+        ),
+        "no scope has leases",
+    ),
     "Membership.present": "membership_derive makes it from the members",
     "Membership.voters": "membership_derive makes it from the members",
     "Pending.chosen": "only the installation of a checkpoint and the memory of `pending` depend on it",
     "Pending.earliest": "only the installation of a checkpoint depends on it",
     "Prepare.released": "no scope has leases",
     "Prepare.zero": "it is always 0",
-}
+}  # fmt: skip
 
 
 def _fields(text: str, struct: str) -> list[str]:

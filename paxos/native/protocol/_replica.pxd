@@ -89,6 +89,12 @@ cdef struct Asked:                  # a request of a member for a read index, as
     uint64_t round                  # number of the heartbeat round that confirms the read; 0: not sent yet, or not needed
     uint64_t index                  # chosen watermark of the leader when that round was sent, or when the request arrived
 
+cdef struct Holder:                 # what a leader knows about a voter's share of its lease; see _lease_shares
+    ReadId request                  # the newest request that the leader has taken
+    int64_t arrived                 # time of the step that took it
+    uint64_t end                    # the voter's watermark must reach this instance before it gets the share
+    int64_t since                   # time when the leader last sent it a share; 0: it has none
+
 cdef struct Counters:
     uint64_t chosen_values
     uint64_t rounds                 # sum over all proposed values: how often the Accept with the value was sent
@@ -237,7 +243,10 @@ cdef struct Replica:
     int64_t prefer_since            # time when the member in `prefer` became able to take over
     uint32_t preferred              # number of recent hand-overs to members with a higher priority
     int64_t preferred_at            # time of the last hand-over to a member with a higher priority
-    uint64_t lease_wanted           # new length of leases to propose, plus 1; 0: none
+    uint64_t lease_wanted           # new Membership.lease to propose, plus 1; 0: none
+    uint32_t asking                 # bits of the voters whose requests for a share are not answered yet
+    int64_t quorum_at               # time of the last step in which a quorum of voters had newly promised this ballot
+    int64_t inherited_at            # a later time than `quorum_at`: all shares of earlier ballots began before it
     # leadership: used while another node is the leader
     Ballot grant                    # ballot of the leader that holds a lease from this node
     int64_t grant_until             # time when the lease under `grant` ends
@@ -246,6 +255,11 @@ cdef struct Replica:
     Ballot released_by              # ballot of the leader that gave up its lease to let this node lead; round 0: none
     uint64_t lease_logged           # length of leases that this node last wrote to its log
     uint64_t lease_record           # the log record with `lease_logged`; leases are granted only after it is durable
+    int64_t share_asked             # time in this node's newest ASK_SHARE
+    uint64_t share_record           # the newest log record at that time; the next request waits until it is durable
+    int64_t share_from              # time in the request for this node's share. Answers to earlier requests are ignored
+    uint64_t share_index            # watermark of the leader when it sent the share; 0: this node has no share
+    Ballot share_ballot             # ballot of that leader
     # sleep
     bint asleep                     # true while the group is idle and all timeouts are suspended: see _sleep
     int64_t slept_at                # time when the sleep began
@@ -263,6 +277,7 @@ cdef struct Replica:
     uint64_t answered[32]           # per member: newest round that the member has answered as a voter under `ballot`
     Asked asked_reads[32]           # per member, including this node: its newest request for a read index
     int64_t granted_until[32]       # per member: end of the lease that the member has granted to this leader
+    Holder holders[32]              # per member: its share of this leader's lease
     uint32_t priority[32]           # per member: priority in its last answer; 0: the member cannot take over
     Membership members              # last, because the addresses make it large: the other fields then share few pages
 

@@ -21,6 +21,8 @@ cdef extern from *:
     # Values of ChunkHead.machine; see _requests. The first value of a request is a RequestHead.
     const uint32_t REQUEST_ID "0xFFFFFFF0U"
     const uint32_t WRITE_SETS_ID "0xFFFFFFF1U"
+    # A flag beside the length in Membership.lease: the voters share the lease. It needs cluster format 7.
+    const uint64_t LEASE_SHARED "(1ULL << 62)"
 
 cdef struct Ballot:                 # ballots are compared by round, then node, then incarnation
     uint64_t round                  # 0: no ballot
@@ -229,6 +231,10 @@ cdef struct ReadIndexReply:
     ReadId read
     uint64_t index
 
+cdef struct Share:                  # body of ASK_SHARE and SHARE
+    Ballot ballot                   # of the leader; round 0 in an ASK_SHARE: the sender gives its share back
+    ReadId request                  # its token is the time of the request, by the clock of the voter
+
 cdef struct Learn:
     uint64_t first
     uint64_t end
@@ -272,7 +278,7 @@ cdef struct Leadership:             # the value that names a new leader, or chan
     uint32_t takeover               # 1: `node` has taken over as leader. 0: the length of leases changes
     uint64_t inc_hi
     uint64_t inc_lo
-    uint64_t number                 # takeover 0: new length of leases in ns. takeover 1: the version of the leadership
+    uint64_t number                 # takeover 0: the new Membership.lease. takeover 1: the version of the leadership
                                     # was at least this number before; 0 except in the value that `paxos recover` writes
 
 cdef struct MembershipHead:         # head of a membership in records, frames and manifests; followed by `count` rows
@@ -475,6 +481,8 @@ cdef enum FrameType:
     FRAME_TRANSFER = 34             # the leader asks the receiver to take over
     FRAME_ASK_TRANSFER = 35         # asks the leader to hand over; if sent by the leader: the leader steps down
     FRAME_SLEEP = 36                # the leader sends no more heartbeats until there is work: see _sleep
+    FRAME_ASK_SHARE = 37            # a voter asks for a share of the leader's lease: see _lease_shares
+    FRAME_SHARE = 38
 
 cdef enum RecordType:
     RECORD_WRITE = 1                # first record of each write; names the position up to which the log is durable
@@ -549,7 +557,7 @@ cdef struct Membership:             # the table of members; a member always stay
     uint64_t as_of                  # the table is correct for this instance and all later instances
     uint64_t leadership             # version of the leadership: the number of take-overs
     uint64_t leader_as_of               # all instances below this one are included in `leadership`, `lease` and `leader`
-    uint64_t lease                  # length of leases in ns; 0: there are no leases
+    uint64_t lease                  # length of leases in ns, perhaps with LEASE_SHARED; 0: there are no leases
     uint32_t leader                 # id of the node that took over last
     uint32_t alpha                  # the alpha of the group, which never changes; 0: ALPHA
     Member members[32]
@@ -561,6 +569,12 @@ cdef inline uint32_t incarnation_tag_of(uint64_t inc_lo) noexcept nogil:
     """Returns the lowest 32 bits of an incarnation. Chunks contain this tag and the restart count of their node.
     Together, the two numbers identify the process that made a chunk."""
     return <uint32_t>inc_lo
+
+cdef inline int64_t lease_length(const Membership *m) noexcept nogil:
+    return <int64_t>(m.lease & ~LEASE_SHARED)
+
+cdef inline bint lease_is_valid(uint64_t lease) noexcept nogil:
+    return lease & ~LEASE_SHARED <= LEASE_MAX_NS and lease != LEASE_SHARED
 
 cdef inline uint32_t bit(uint32_t index) noexcept nogil:
     return (<uint32_t>1) << index
