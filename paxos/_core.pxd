@@ -44,7 +44,7 @@ cdef void replica_pump(Replica *r, int64_t now) noexcept nogil
 cdef bint replica_transfer(Replica *r, int64_t now, uint32_t node) noexcept nogil
 # Answers EFFECT_LEADER_BUSY: this node could take over, and run the requests (rule 78).
 cdef void replica_offer(Replica *r, int64_t now) noexcept nogil
-# Proposes a new length of leases in ns. With length 0 there are no leases.
+# Proposes a new length of leases in ns, perhaps with LEASE_SHARED. With length 0 there are no leases.
 # Returns False if this node is not the established leader, or if the length is above LEASE_MAX_NS.
 cdef bint replica_lease(Replica *r, int64_t now, uint64_t lease) noexcept nogil
 # Requests a read index: this node may answer a read after it has applied all instances below this number.

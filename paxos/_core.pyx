@@ -12,7 +12,8 @@ file. Therefore a simulation can run it, too. Four roles do most of the work:
 
 The roles share one struct, `Replica`, and never call one another. `_finish` ends each step and passes the results of
 one role to the others. `_membership` and `_leadership` keep state that is the same on all nodes. `_read_index` confirms
-reads without a log write. `_requests` brings the calls of typed classes to the Python code of the leader.
+reads without a log write, and `_lease_shares` without a message. `_requests` brings the calls of typed classes to the Python code
+of the leader.
 
 Where the state changes, `invariant` states what safety rests on. No effect of a step that breaks an invariant is executed.
 
@@ -84,6 +85,9 @@ from paxos.native.protocol._leadership cimport (
     leadership_answered, leadership_best, leadership_bound, leadership_fit, leadership_freed, leadership_grant,
     leadership_hand, leadership_now, leadership_leave, leadership_tell,
 )
+from paxos.native.protocol._lease_shares cimport (
+    is_shared, shares_ask, shares_asked, shares_deadline, shares_due, shares_give, shares_give_back, shares_take,
+)
 from paxos.native.protocol._links cimport LinkState
 from paxos.native.protocol._membership cimport (
     membership_advance, membership_covers, membership_first, membership_has, membership_install, membership_index,
@@ -105,13 +109,13 @@ from paxos.native.protocol._replica cimport (
     frame_end, in_ring, origins_free, others, send_reject, set_leader, slack_of_voters, slot_free, slot_take,
 )
 from paxos.native.protocol._types cimport (
-    ALPHA, Accept, Accepted, AskTransfer, Ballot, FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_ASK_TRANSFER, FRAME_FORWARD,
-    FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY, FRAME_LEARN, FRAME_LEARNED, FRAME_LOG_TRUNCATED,
+    ALPHA, Accept, Accepted, AskTransfer, Ballot, FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_ASK_SHARE, FRAME_ASK_TRANSFER,
+    FRAME_FORWARD, FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY, FRAME_LEARN, FRAME_LEARNED, FRAME_LOG_TRUNCATED,
     FRAME_PREPARE, FRAME_PREVOTE, FRAME_PREVOTE_REPLY, FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_READ_INDEX,
-    FRAME_READ_INDEX_REPLY, FRAME_REJECT, FRAME_SLEEP, FRAME_TRANSFER, Frame, HEARTBEAT_MAX_NS, Heartbeat,
-    HeartbeatReply, LEASE_MAX_NS, Learn, LogTruncated, Membership, NO_ROW, Prepare, Prevote, PrevoteReply, Promise,
-    PromiseValue, RECORD_ACCEPT, RECORD_BASE, RECORD_LEARN, RECORD_PROMISE, RECORD_WATERMARK, ReadIndex, ReadIndexReply,
-    RecordAccept, RecordLearn, RecordPromise, RecordWatermark, Reject, Sleep, Transfer, Value, ballot_compare, bit,
+    FRAME_READ_INDEX_REPLY, FRAME_REJECT, FRAME_SHARE, FRAME_SLEEP, FRAME_TRANSFER, Frame, HEARTBEAT_MAX_NS, Heartbeat,
+    HeartbeatReply, Learn, LogTruncated, Membership, NO_ROW, Prepare, Prevote, PrevoteReply, Promise, PromiseValue, RECORD_ACCEPT,
+    RECORD_BASE, RECORD_LEARN, RECORD_PROMISE, RECORD_WATERMARK, ReadIndex, ReadIndexReply, RecordAccept, RecordLearn,
+    RecordPromise, RecordWatermark, Reject, Share, Sleep, Transfer, Value, ballot_compare, bit, lease_is_valid, lease_length,
     value_unref, xzalloc,
 )
 
@@ -305,8 +309,8 @@ cdef void replica_start(Replica *r, int64_t now) noexcept nogil:
     r.lease_logged = r.members.lease
     # This node may have granted a lease before it stopped. So the node assumes that a full lease begins now (rule 21).
     # If the log shows which ballot may hold this lease, replica_restore has stored that ballot in r.grant.
-    r.grant_lease = r.members.lease
-    r.grant_until = now + <int64_t>r.members.lease if r.members.lease else 0
+    r.grant_lease = <uint64_t>lease_length(&r.members)
+    r.grant_until = now + lease_length(&r.members) if r.members.lease else 0
     election_start(r)
 
 
@@ -344,6 +348,8 @@ cdef void _receive_heartbeat(Replica *r, uint32_t index, const Frame *frame, con
     learner_notice(r, &body.ballot, body.own_from, frame.chosen)
     if body.sent_at != 0:
         _answer_heartbeat(r, bit(index), &body.ballot, body.sent_at)
+        if is_shared(r):
+            shares_ask(r, index)
 
 
 cdef void _receive_heartbeat_reply(Replica *r, uint32_t index, const Frame *frame,
@@ -455,6 +461,10 @@ cdef void replica_receive(Replica *r, int64_t now, const Frame *frame) noexcept 
         election_transferred(r, index, <const Transfer *>data)
     elif frame.type == FRAME_SLEEP:
         sleep_asked(r, index, frame, <const Sleep *>data)
+    elif frame.type == FRAME_ASK_SHARE:
+        shares_asked(r, index, <const Share *>data)
+    elif frame.type == FRAME_SHARE:
+        shares_take(r, frame, <const Share *>data)
     elif frame.type == FRAME_REJECT:
         _receive_reject(r, <const Reject *>data)
     # True if this frame shows that the sender has caught up, and can now vote on Accepts that it left unanswered
@@ -473,9 +483,20 @@ cdef void replica_submit(Replica *r, int64_t now, uint64_t seq, Value *chunk, in
     proposer_submit(r, seq, chunk, deadline)
 
 
+cdef void _give_shares(Replica *r) noexcept nogil:
+    cdef uint32_t i, due = shares_due(r)
+    for i in range(r.members.count):
+        if due & bit(i):
+            if r.known[i] < r.chosen:
+                proposer_heartbeat(r, bit(i), False)    # as for a read index, the watermark goes first
+            shares_give(r, i)
+
+
 cdef void replica_pump(Replica *r, int64_t now) noexcept nogil:
     _now(r, now)
     proposer_pump(r)
+    if r.asking:
+        _give_shares(r)
     # One round of heartbeats confirms all reads that have arrived since the last round.
     if read_index_due(r):
         proposer_heartbeat(r, others(r), True)
@@ -531,6 +552,8 @@ cdef int64_t replica_deadline(Replica *r) noexcept nogil:
         return INT64_MAX
     if r.role != ROLE_LEADER:
         due = min(due, r.election_deadline)
+    elif is_shared(r):
+        due = min(due, shares_deadline(r))
     if election_collects(r):
         due = min(due, r.prepare_due)
     if r.learning:
@@ -571,6 +594,8 @@ cdef void replica_show(Replica *r) noexcept nogil:
 cdef void replica_allow_leading(Replica *r, int64_t now, bint may_lead) noexcept nogil:
     _wake(r, now)
     r.may_lead = may_lead
+    if not may_lead and is_shared(r):
+        shares_give_back(r)         # the node stops or is stuck, and writes would wait for it
     if not may_lead and r.role != ROLE_FOLLOWER:
         if r.role == ROLE_LEADER and r.leader_settled and leadership_best(r) != NO_ROW:
             # This node must stop leading at once. So it hands over without waiting until its open instances are chosen.
@@ -605,7 +630,7 @@ cdef void replica_offer(Replica *r, int64_t now) noexcept nogil:
 
 cdef bint replica_lease(Replica *r, int64_t now, uint64_t lease) noexcept nogil:
     _wake(r, now)
-    if r.role != ROLE_LEADER or not r.leader_settled or lease > LEASE_MAX_NS:
+    if r.role != ROLE_LEADER or not r.leader_settled or not lease_is_valid(lease):
         return False
     r.lease_wanted = lease + 1
     return True

@@ -32,6 +32,7 @@ from paxos.native.engine._member_gossip cimport members_answer, members_seek, me
 from paxos.native.engine._old_copies cimport copies_answer
 from paxos.native.network._outqueue cimport OutQueue, out_drop, out_init, out_push, out_receive, out_reset
 from paxos.native.network._pieces cimport TRANSFER_MORE, TRANSFER_WHOLE
+from paxos.native.protocol._lease_shares cimport shares_lease
 from paxos.native.protocol._membership cimport membership_index
 from paxos.native.protocol._replica cimport ROLE_PRE_CANDIDATE, ROLE_LEADER, Replica
 from paxos.native.protocol._sleep cimport sleep_end
@@ -43,9 +44,9 @@ from paxos.native.log._log_writer cimport Executor, Store, store_execute
 from paxos.native.log._segment_pool cimport POOL_RETRY_NS, SegmentPool, pool_full, pool_make, pool_wanted
 from paxos.native.engine._state cimport Host, HostedGroup, group_of
 from paxos.native.protocol._types cimport (
-    EFFECT_CHOSEN, EFFECT_INSTALLED, EFFECT_LOG, EFFECT_LEADER, EFFECT_LEADERSHIP, Effect, FRAME_HELLO, FRAME_MAGIC,
-    FRAME_PIECE, FRAME_PREPARE, FRAME_PREVOTE_REPLY, Frame, Hello, Membership, NO_ROW, Prepare,
-    PrevoteReply, RECORD_LEARN, RECORD_PROMISE, Value, WIRE_VERSION, bit, xalloc, xzalloc,
+    Ballot, EFFECT_CHOSEN, EFFECT_INSTALLED, EFFECT_LEADER, EFFECT_LEADERSHIP, EFFECT_LOG, Effect, FRAME_HELLO, FRAME_MAGIC,
+    FRAME_PIECE, FRAME_PREPARE, FRAME_PREVOTE_REPLY, FRAME_PROMISE, FRAME_PROMISE_VALUE, Frame, Hello, Membership, NO_ROW,
+    Prepare, PrevoteReply, RECORD_LEARN, RECORD_PROMISE, Value, WIRE_VERSION, ballot_compare, bit, xalloc, xzalloc,
 )
 from paxos.testing._array cimport array_reach
 from paxos.testing._checker cimport (
@@ -154,18 +155,24 @@ cdef const GroupQueue *_leased(const SimNode *n, uint32_t group) noexcept nogil:
 cdef bint _check_lease(World *w, SafetyChecker *c) noexcept nogil:
     """Returns whether a node holds the lease of a group."""
     cdef const GroupQueue *q
+    cdef const HostedGroup *g
+    cdef uint64_t need
     cdef uint32_t i
-    cdef bint one = False
+    cdef bint one = False, has_share
     for i in range(w.node_count):
-        q = _leased(&w.nodes[i], c.group)
-        if q != NULL:
-            checker_lease(c, i, q.leased_chosen, one)
-            one = True
+        g = group_of(w.nodes[i].host, c.group) if c.leases and w.nodes[i].host != NULL else NULL
+        has_share = (g != NULL and g.replica != NULL and g.replica.role != ROLE_LEADER
+                     and world_local(&w.nodes[i]) < shares_lease(g.replica, &need))
+        if has_share:
+            checker_lease(c, i, need, False)
+        if (q := _leased(&w.nodes[i], c.group)) != NULL:
+            checker_lease(c, i, q.leased_chosen, one and not has_share)
+            one = one or not has_share
     return one
 
 
 cdef void leases_check(World *w) noexcept nogil:
-    """Checks that at most one node holds the lease of each group, and that this node knows all chosen values.
+    """Checks that at most one node holds the lease of each group. It, and each voter with a share, must have all chosen values.
 
     A lease begins only in an event, so a check after each event is enough.
     """
@@ -182,7 +189,8 @@ cdef void leases_check(World *w) noexcept nogil:
 cdef void leases_sent(SimNode *n, const Frame *frame) noexcept nogil:
     """Checks a frame of a node that may hold the lease of the group."""
     cdef const GroupQueue *q = _leased(n, frame.group)
-    if q != NULL:
+    if q != NULL and not (frame.type in (FRAME_PROMISE, FRAME_PROMISE_VALUE)       # a voter may repeat its promise to its leader
+                          and ballot_compare(<const Ballot *>(frame + 1), &group_of(n.host, frame.group).replica.share_ballot) == 0):
         checker_sent_under_lease(checker_of(&n.world.checker, frame.group), n.index, q.leased_chosen, frame)
 
 

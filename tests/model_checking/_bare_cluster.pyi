@@ -45,6 +45,10 @@ class Node:
     newest_voters: str
     members: str
     has_leases: bool
+    shares_leases: bool
+    awaits_holders: bool
+    """Whether it leads, and its next instance has the votes of a quorum, but not of all voters that may have a share."""
+    paused: bool
     bound_until: int
     """When its newest grant of a lease ends, in ns of its own clock."""
     reading: bool
@@ -96,6 +100,7 @@ class BareCluster:
         slow_clocks: str = "",
     ) -> None: ...
     def holds_lease(self, n: Node) -> bool: ...
+    def holds_share(self, n: Node) -> bool: ...
     def is_bound(self, n: Node) -> bool:
         """Whether a lease that this node has granted may still last."""
 
@@ -150,6 +155,13 @@ class BareCluster:
     def outwait(self, node: int) -> None:
         """Time passes, exactly until the lease ends that the node has granted."""
 
+    def near_end(self, node: int) -> None:
+        """Time passes, until the node's share of the lease has only a moment left."""
+
+    def pause(self, node: int) -> None:
+        """The node reads its clock, and uses this reading for all steps until ``resume``, like a thread that was paused."""
+
+    def resume(self, node: int) -> None: ...
     def tick(self, node: int) -> None:
         """The timers of the node fire, if they are due."""
 
@@ -178,8 +190,8 @@ class BareCluster:
 
     def transfer(self, node: int, to: int) -> None: ...
     def resign(self, node: int) -> None: ...
-    def lease(self, node: int, ms: int) -> None:
-        """Asks a leader for another length of leases."""
+    def lease(self, node: int, ms: int, *, shared: bool = False) -> None:
+        """Asks a leader for another length of leases, which the voters may share."""
 
     def stall(self, node: int) -> None:
         """From now on, the records of the node wait for the move ``sync``."""

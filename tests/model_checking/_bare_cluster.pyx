@@ -3,8 +3,8 @@
 
 The safety checker checks each durable record, each frame, each chosen value, each lease and each restart. This module
 adds what callers see, because it stands in for them: the outcomes of their proposals, and the indexes of their reads.
-It also checks what later steps rely on: the votes and voters in the memory of a node, its notices, and the grants of a lease.
-So a fault shows at once, and the search need not find the way to its consequences.
+It also checks what later steps rely on: the votes and voters in the memory of a node, its notices, and the grants and
+shares of a lease. So a fault shows at once, and the search need not find the way to its consequences.
 
 A move that is not possible does nothing. So any part of a schedule can be played, and a failure can shrink.
 _bare_cluster.pyi describes the moves.
@@ -20,25 +20,25 @@ from paxos._core cimport (
 )
 from paxos.native.protocol._codec cimport crc32c, out_clear, value_head
 from paxos.native.protocol._leadership cimport leadership_lease
+from paxos.native.protocol._lease_shares cimport is_shared, shares_lease
 from paxos.native.protocol._links cimport LinkState
 from paxos.native.protocol._membership cimport (
     membership_derive, membership_first, membership_has, membership_index, membership_remove, votes,
 )
 from paxos.native.protocol._replica cimport (
-    CHUNK_FORWARDED, Options, Pending, ROLE_LEADER, ROLE_PREPARING, ROLE_PRE_CANDIDATE, Replica, Slot, frame_begin, frame_end,
+    Asked, CHUNK_FORWARDED, Options, Pending, ROLE_LEADER, ROLE_PREPARING, ROLE_PRE_CANDIDATE, Replica, Slot, frame_begin, frame_end,
     pending_at, slot_of,
 )
 from paxos.native.protocol._sleep cimport sleep_end
 from paxos.native.protocol._types cimport (
     ALPHA, Accept, Ballot, BootstrapHead, ChunkHead, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_INSTALLED, EFFECT_LEADERSHIP,
-    EFFECT_LOG, EFFECT_READ, EFFECT_READ_INDEX, EFFECT_REQUEST, EFFECT_SEND, EFFECT_SETTLED, Effect, FRAME_ACCEPT,
-    FRAME_ACCEPTED, FRAME_FORWARD, FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY, FRAME_LEARN,
-    FRAME_LEARNED, FRAME_PREPARE, FRAME_PREVOTE_REPLY, FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_READ_INDEX,
-    FRAME_READ_INDEX_REPLY, FRAME_REJECT, FRAME_TRANSFER, Frame, Heartbeat, Learned, MEMBER_LEARNER, MEMBER_OBSERVER,
+    EFFECT_LOG, EFFECT_READ, EFFECT_READ_INDEX, EFFECT_REQUEST, EFFECT_SEND, EFFECT_SETTLED, Effect, FRAME_ACCEPT, FRAME_ACCEPTED,
+    FRAME_ASK_SHARE, FRAME_FORWARD, FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY, FRAME_LEARN, FRAME_LEARNED,
+    FRAME_PREPARE, FRAME_PREVOTE_REPLY, FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_READ_INDEX, FRAME_READ_INDEX_REPLY,
+    FRAME_REJECT, FRAME_SHARE, FRAME_TRANSFER, Frame, Heartbeat, LEASE_SHARED, Learned, MEMBER_LEARNER, MEMBER_OBSERVER,
     MEMBER_VOTER, Member, Membership, NO_ROW, PrevoteReply, RECEIPT_KIND, RECORD_ACCEPT, RECORD_BASE, RECORD_BOOTSTRAP,
-    RECORD_IDENTITY, RECORD_LEARN, REQUEST_ID, Receipt, Record, RecordIdentity, SETTLE_UNKNOWN, VALUE_BATCH,
-    VALUE_CHANGE, Value, ValueHead, WRITE_SETS_ID, ballot_compare, bit, incarnation_tag_of, is_quorum, value_new,
-    voters_at,
+    RECORD_IDENTITY, RECORD_LEARN, REQUEST_ID, ReadIndex, Receipt, Record, RecordIdentity, SETTLE_UNKNOWN, VALUE_BATCH,
+    VALUE_CHANGE, Value, ValueHead, WRITE_SETS_ID, ballot_compare, bit, incarnation_tag_of, is_quorum, value_new, voters_at,
 )
 from paxos.testing cimport _world
 from paxos.testing._array cimport array_reach
@@ -61,6 +61,7 @@ FRAMES = {
     "accept": FRAME_ACCEPT, "accepted": FRAME_ACCEPTED, "heartbeat": FRAME_HEARTBEAT, "reply": FRAME_HEARTBEAT_REPLY,
     "learn": FRAME_LEARN, "learned": FRAME_LEARNED, "forward": FRAME_FORWARD, "refusal": FRAME_FORWARD_REFUSED,
     "question": FRAME_READ_INDEX, "index": FRAME_READ_INDEX_REPLY, "transfer": FRAME_TRANSFER,
+    "ask_share": FRAME_ASK_SHARE, "share": FRAME_SHARE,
 }
 
 
@@ -125,7 +126,10 @@ cdef class Node:
     cdef list held                  # the letters that wait for records
     cdef list floors                # for each read since the start: the instances that were chosen when it arrived
     cdef list receipts              # of the requests that the node has got, and has not answered
-    cdef int64_t lease_until
+    cdef int64_t lease_until        # as leader
+    cdef int64_t share_until        # as another voter
+    cdef uint64_t need              # of its share
+    cdef int64_t paused_at          # the reading of its clock that its steps use; 0: the present one
     cdef readonly uint64_t checkpoint
     cdef Membership checkpoint_members
     cdef readonly bint superseded   # a newer incarnation of the node has started
@@ -224,6 +228,19 @@ cdef class Node:
     @property
     def has_leases(self):
         return self.core.members.lease != 0
+
+    @property
+    def shares_leases(self):
+        return is_shared(self.core)
+
+    @property
+    def awaits_holders(self):
+        cdef const Slot *s = slot_of(self.core, self.core.chosen)
+        return s != NULL and s.chosen
+
+    @property
+    def paused(self):
+        return self.paused_at != 0
 
     @property
     def bound_until(self):
@@ -354,6 +371,9 @@ cdef class BareCluster:
     def holds_lease(self, Node n):
         return self._clock(n) < n.lease_until
 
+    cpdef bint holds_share(self, Node n):
+        return self._clock(n) < n.share_until
+
     cpdef bint is_bound(self, Node n):
         return self._clock(n) < n.core.grant_until or n.core.granting != 0
 
@@ -413,6 +433,9 @@ cdef class BareCluster:
     cdef inline int64_t _clock(self, Node n):
         return self.now + n.drift * (self.now // DRIFT_DIVISOR)
 
+    cdef inline int64_t _reading(self, Node n):
+        return n.paused_at or self._clock(n)
+
     cdef _identify(self, Node n, bint bootstraps):
         """Shows the checker the records with which an engine begins a log: the incarnation, and the bootstrap."""
         cdef RecordIdentity identity = RecordIdentity(n.incarnation(), n.incarnation(), n.id, 0)
@@ -434,6 +457,7 @@ cdef class BareCluster:
         replica_free(n.core)
         n.starts += 1
         n.slow, n.lease_until, n.unsynced, n.held, n.floors, n.receipts = False, 0, [], [], [], []
+        n.share_until = n.paused_at = 0
         self.options.node = n.id
         n.core = replica_new(&self.options, &self.first, CLUSTER_TOKEN, n.incarnation(), n.incarnation(), n.starts, n.id)
         n.core.links = self.links
@@ -450,8 +474,8 @@ cdef class BareCluster:
         self._exchange(n)
         rare_start(n.core)
         if base is None and self.options.group != 0:
-            replica_base_again(n.core, self._clock(n))
-        replica_start(n.core, self._clock(n))
+            replica_base_again(n.core, self._reading(n))
+        replica_start(n.core, self._reading(n))
         self._finish(n)
 
     cdef _finish(self, Node n):
@@ -459,7 +483,7 @@ cdef class BareCluster:
         cdef Node each
         while not self.main.failed:
             self._execute(n)
-            replica_pump(n.core, self._clock(n))
+            replica_pump(n.core, self._reading(n))
             self._execute(n)
             if n.slow or not n.unsynced:
                 break
@@ -481,7 +505,7 @@ cdef class BareCluster:
                 self._send(letter)
             else:
                 n.held.append(letter)
-        replica_durable(n.core, self._clock(n), durable)
+        replica_durable(n.core, self._reading(n), durable)
 
     cdef _persist(self, Node n, uint32_t count):
         cdef Written w
@@ -524,6 +548,7 @@ cdef class BareCluster:
         if r.broken != NULL and not _world.invariants_ignored:
             checker_found(self.checker, b"the invariant %s is broken" % <bytes>r.broken, n.id - 1, r.chosen)
         n.lease_until = leadership_lease(r)
+        n.share_until = shares_lease(r, &n.need) if r.role != ROLE_LEADER else 0
         while i < r.out.count and not self.main.failed:     # the answer to a LEARN adds an effect
             rare_effect(r, &r.out.effects[i])
             self._effect(n, r.out.effects[i])
@@ -533,6 +558,19 @@ cdef class BareCluster:
             if self._clock(each) < each.lease_until:
                 checker_lease(self.checker, each.id - 1, each.core.chosen, leased)
                 leased = True
+            if self.holds_share(each):
+                self._check_share(each)
+
+    cdef _check_share(self, Node holder):
+        """A holder's readers must see each chosen value: below its watermark, or in a slot below its `need`."""
+        cdef uint64_t i
+        if holder.need < self.checker.chosen_count:
+            checker_found(self.checker, "a voter has a share of the lease, but lacks a chosen value (rule 96)",
+                          holder.id - 1, holder.need)
+        for i in range(holder.core.chosen, holder.need):
+            if self.has_lost(holder, i):
+                checker_found(self.checker, "a voter has a share of the lease, but another value than the chosen one (rule 96)",
+                              holder.id - 1, i)
 
     cdef _check_grants(self, Node holder):
         """While a node holds a lease, the voters that are free must be too few to elect another leader."""
@@ -690,9 +728,21 @@ cdef class BareCluster:
 
     cdef _receive(self, Node n, const Frame *frame):
         if not self.main.failed:
-            rare_frame(n.core, self._clock(n), frame)
-            replica_receive(n.core, self._clock(n), frame)
+            rare_frame(n.core, self._reading(n), frame)
+            if frame.type == FRAME_READ_INDEX:
+                self._receive_question(n, frame)
+            else:
+                replica_receive(n.core, self._reading(n), frame)
             self._finish(n)
+
+    cdef _receive_question(self, Node n, const Frame *frame):
+        """A question from a voter that has promised a higher ballot must wait for a round."""
+        cdef const ReadIndex *body = <const ReadIndex *>(frame + 1)
+        cdef const Asked *asked = &n.core.asked_reads[membership_index(&n.core.members, frame.sender)]
+        cdef uint64_t before = asked.read.token
+        replica_receive(n.core, self._reading(n), frame)
+        if before != asked.read.token == body.read.token and asked.answered and ballot_compare(&body.promised, &n.core.ballot) > 0:
+            checker_found(self.checker, "a voter that has left a leader confirms its own read there (rule 20)", n.id - 1, asked.index)
 
     cdef _submit(self, Node n, uint32_t machine, uint32_t count, bytes values, bytes receipts, int64_t timeout):
         cdef Replica *r = n.core
@@ -701,7 +751,7 @@ cdef class BareCluster:
         cdef bytes data = (<char *>&head)[:sizeof(ChunkHead)] + values + receipts
         cdef Value *chunk = value_new(VALUE_BATCH, count + <uint32_t>(len(receipts) // sizeof(Receipt)), <uint32_t>len(data))
         memcpy(chunk.data, <const char *>data, len(data))
-        replica_submit(r, self._clock(n), r.pending_end, chunk, self._clock(n) + timeout)
+        replica_submit(r, self._reading(n), r.pending_end, chunk, self._clock(n) + timeout)
         self._finish(n)
 
     # ---- moves of the network
@@ -759,7 +809,7 @@ cdef class BareCluster:
         for peer in peers:
             row = membership_index(&n.core.members, self._node(int(peer)).id)
             if row != NO_ROW and row != n.core.self:
-                replica_peer(n.core, self._clock(n), row, not lost)
+                replica_peer(n.core, self._reading(n), row, not lost)
                 self._finish(n)
 
     def swap(self, uint32_t node):
@@ -787,18 +837,33 @@ cdef class BareCluster:
         while self._clock(n) < n.core.grant_until:
             self.now += (n.core.grant_until - self._clock(n)) // 2 + 1
 
+    def near_end(self, uint32_t node):
+        cdef Node n = self._node(node)
+        self._pass(0)
+        while n.share_until - self._clock(n) > MS // 10:
+            self.now += (n.share_until - self._clock(n)) // 2
+
+    def pause(self, uint32_t node):
+        cdef Node n = self._node(node)
+        n.paused_at = self._reading(n)
+
+    def resume(self, uint32_t node):
+        cdef Node n = self._node(node)
+        n.paused_at = 0
+        self._finish(n)
+
     cdef _pass(self, int64_t time):
         cdef Node n
         self.now += 1000
         for n in self.running:
-            if n.core.granting != 0:
+            if n.core.granting != 0 or n.core.asking != 0:
                 self._finish(n)     # a real node reads its clock again at once, and its grant counts from then on
         self.now += time
 
     def tick(self, uint32_t node):
         cdef Node n = self._node(node)
         if not n.core.asleep:
-            replica_tick(n.core, self._clock(n))
+            replica_tick(n.core, self._reading(n))
             self._finish(n)
 
     def stand(self, uint32_t node, *, uint64_t above=0):
@@ -810,7 +875,7 @@ cdef class BareCluster:
         cdef Member m
         if r.role == ROLE_LEADER:
             return
-        r.now = self._clock(n)
+        r.now = self._reading(n)
         sleep_end(r)
         r.election_deadline = r.now
         r.highest_round = above
@@ -840,7 +905,7 @@ cdef class BareCluster:
     def read(self, uint32_t node):
         cdef Node n = self._node(node)
         n.floors.append(self.checker.chosen_count)
-        replica_read(n.core, self._clock(n), len(n.floors))
+        replica_read(n.core, self._reading(n), len(n.floors))
         self._finish(n)
 
     # ---- moves of operators
@@ -863,37 +928,37 @@ cdef class BareCluster:
             incarnation = n.incarnation() if each is n else self._newest(each.id).incarnation()
             next.members[row] = Member(each.id, role, incarnation, incarnation)
         membership_derive(&next)
-        replica_change(n.core, self._clock(n), &next)
+        replica_change(n.core, self._reading(n), &next)
         self._finish(n)
 
     def join(self, uint32_t node, uint32_t leader):
         cdef Node n = self._node(leader)
         cdef uint64_t incarnation = self._newest(node).incarnation()
-        replica_replace(n.core, self._clock(n), node, incarnation, incarnation)
+        replica_replace(n.core, self._reading(n), node, incarnation, incarnation)
         self._finish(n)
 
     def tell(self, uint32_t node, uint32_t source):
         cdef Node n = self._node(node)
         cdef Membership m = self._node(source).core.members
         m.leader_as_of = 0          # as in the engine, a node learns the leadership from the log
-        replica_members(n.core, self._clock(n), &m)
+        replica_members(n.core, self._reading(n), &m)
         self._finish(n)
 
     def transfer(self, uint32_t node, uint32_t to):
         cdef Node n = self._node(node)
-        replica_transfer(n.core, self._clock(n), self._node(to).id)
+        replica_transfer(n.core, self._reading(n), self._node(to).id)
         self._finish(n)
 
     def resign(self, uint32_t node):
         cdef Node n = self._node(node)
-        replica_allow_leading(n.core, self._clock(n), False)
+        replica_allow_leading(n.core, self._reading(n), False)
         self._finish(n)
-        replica_allow_leading(n.core, self._clock(n), True)
+        replica_allow_leading(n.core, self._reading(n), True)
         self._finish(n)
 
-    def lease(self, uint32_t node, uint32_t ms):
+    def lease(self, uint32_t node, uint32_t ms, *, bint shared=False):
         cdef Node n = self._node(node)
-        replica_lease(n.core, self._clock(n), <uint64_t>ms * MS)
+        replica_lease(n.core, self._reading(n), <uint64_t>ms * MS | (LEASE_SHARED if shared else 0))
         self._finish(n)
 
     # ---- moves of disks
@@ -950,13 +1015,13 @@ cdef class BareCluster:
         if self.main.failed or r.chosen < r.members.as_of or r.chosen <= hold:
             return
         n.checkpoint, n.checkpoint_members = r.chosen, r.members
-        replica_base(r, self._clock(n), r.chosen - hold, self.checker.chosen[r.chosen - hold - 1].chain)
+        replica_base(r, self._reading(n), r.chosen - hold, self.checker.chosen[r.chosen - hold - 1].chain)
         self._finish(n)
 
     def install(self, uint32_t node, uint32_t source):
         cdef Node n = self._node(node), other = self._node(source)
         if other.checkpoint != 0:
-            replica_install(n.core, self._clock(n), other.checkpoint, self.checker.chosen[other.checkpoint - 1].chain,
+            replica_install(n.core, self._reading(n), other.checkpoint, self.checker.chosen[other.checkpoint - 1].chain,
                             &other.checkpoint_members)
             self._finish(n)
 

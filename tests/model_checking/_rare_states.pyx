@@ -11,13 +11,15 @@ from collections import Counter
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
+from paxos.native.protocol._leadership cimport leadership_lease
 from paxos.native.protocol._membership cimport membership_covers, membership_has, membership_index, votes
 from paxos.native.protocol._replica cimport Origin, ROLE_LEADER, ROLE_PREPARING, Replica, Slot, slot_of
 from paxos.native.protocol._types cimport (
-    Accept, Ballot, ChunkHead, EFFECT_INSTALLED, EFFECT_LOG, EFFECT_SEND, EFFECT_SETTLED, Effect,
-    FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_FORWARD, FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY, FRAME_LEARNED, FRAME_PREPARE,
-    FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_READ_INDEX, FRAME_TRANSFER, Forward, Frame, Heartbeat, Learned, MEMBER_LEARNER,
-    NO_ROW, PromiseValue, RECORD_BASE, SETTLE_UNKNOWN, VALUE_CHANGE, ValueHead, WINDOW_CHUNKS, ballot_compare, bit,
+    Accept, Ballot, ChunkHead, EFFECT_INSTALLED, EFFECT_LOG, EFFECT_SEND, EFFECT_SETTLED, Effect, FRAME_ACCEPT, FRAME_ACCEPTED,
+    FRAME_ASK_SHARE, FRAME_FORWARD, FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY, FRAME_LEARNED, FRAME_PREPARE, FRAME_PROMISE,
+    FRAME_PROMISE_VALUE, FRAME_READ_INDEX, FRAME_SHARE, FRAME_TRANSFER, Forward, Frame, Heartbeat, LEASE_SHARED, Learned,
+    MEMBER_LEARNER, NO_ROW, PromiseValue, RECORD_BASE, SETTLE_UNKNOWN, Share, VALUE_CHANGE, VALUE_LEADER, ValueHead,
+    WINDOW_CHUNKS, ballot_compare, bit, lease_length,
 )
 from paxos.testing cimport _world
 
@@ -29,8 +31,11 @@ cdef enum State:
     FAR_REPORT, LEADER_PASSES_VOTERS
     OTHER_INCARNATION, VOTE_TOO_EARLY, START_WITH_VOTES, BASE_WITH_VOTES, INSTALL_IN_CHANGE, OUTCOME_UNKNOWN, REFUSAL
     DEPOSED_ASKS, READ_IN_CHANGE, READ_BEFORE_TAKE_OVER, CHANGE_AMONG_REPORTS, QUESTION_IN_CHANGE
+    DEPOSED_IN_ROUND, QUESTION_IN_ROUND
     PREPARE_IN_LEASE, START_IN_LEASE, TRANSFER_OF_LEASE, LEASE_IN_CHANGE
     ACCEPT_ABOVE_CHANGE, CHANGE_WAITS, TAKE_OVER_COUNTED, LEADER_OVERRULED, INSTALL_BELOW_TABLE, DEPOSED_WITH_REQUESTS
+    HOLDER_AWAITED, TAKE_OVER_AWAITS, HOLDER_LEAVES_BALLOT, HOLDER_GETS_CHANGE, HOLDER_FETCHES, ASK_WITHOUT_LEASE, GIVE_BACK
+    LATE_GIVE_BACK, SHARE_AHEAD, SHARE_OF_EARLIER_RUN, SHARE_BELOW_CHANGE, RIVAL_HAS_SHARED
     STATES
 
 _NAMES = {
@@ -69,6 +74,8 @@ _NAMES = {
     READ_BEFORE_TAKE_OVER: "rule 20: a read waits at a leader whose take-over is open",
     CHANGE_AMONG_REPORTS: "rule 20: the next change is pending before the reports of new voters are chosen",
     QUESTION_IN_CHANGE: "rule 20: a voter's question reaches its leader while a change is pending",
+    DEPOSED_IN_ROUND: "rule 20: a leader that lacks a value asks for a confirmation, between two ballots of one round",
+    QUESTION_IN_ROUND: "rule 20: a voter asks its leader for a read index, between two ballots of one round",
     PREPARE_IN_LEASE: "rule 21: a Prepare arrives while another node holds a lease",
     START_IN_LEASE: "rule 21: a node restarts in a group with leases",
     TRANSFER_OF_LEASE: "rule 21: a leader with a lease hands over",
@@ -79,9 +86,24 @@ _NAMES = {
     LEADER_OVERRULED: "rule 27: a leader fetches a value of its rival",
     INSTALL_BELOW_TABLE: "rule 30: a node keeps a table from another node, because its checkpoint is older",
     DEPOSED_WITH_REQUESTS: "rule 87: a leader is deposed while it runs requests",
+    HOLDER_AWAITED: "rule 96: a value has a quorum, and waits for a holder",
+    TAKE_OVER_AWAITS: "rule 96: a take-over has a quorum, and waits for a voter",
+    HOLDER_LEAVES_BALLOT: "rule 96: a holder is asked for a higher promise",
+    HOLDER_GETS_CHANGE: "rule 96: a holder is asked to accept a change of the members or of the lease",
+    HOLDER_FETCHES: "rule 96: a holder fetches a value",
+    ASK_WITHOUT_LEASE: "rule 96: a leader without a lease is asked for a share",
+    GIVE_BACK: "rule 96: a holder gives its share back",
+    LATE_GIVE_BACK: "rule 96: a share is given back by a frame that a later request has overtaken",
+    SHARE_AHEAD: "rule 96: a share has an index above the voter's watermark",
+    SHARE_OF_EARLIER_RUN: "rule 96: a share arrives after a restart",
+    SHARE_BELOW_CHANGE: "rule 96: a share arrives after a change that its leader did not know",
+    RIVAL_HAS_SHARED: "rule 96: a new voter has asked a rival for a share, and is then asked for its promise",
 }
 NAMES = tuple(_NAMES[state] for state in range(STATES))
-ONLY_WITH_SMALL_ALPHA = _NAMES[LEADER_PASSES_VOTERS], _NAMES[CHANGE_AMONG_REPORTS]
+ONLY_WITH_SMALL_ALPHA = tuple(_NAMES[state] for state in (
+    LEADER_PASSES_VOTERS, CHANGE_AMONG_REPORTS, DEPOSED_IN_ROUND, QUESTION_IN_ROUND, LATE_GIVE_BACK, SHARE_AHEAD,
+    SHARE_OF_EARLIER_RUN, SHARE_BELOW_CHANGE, RIVAL_HAS_SHARED,
+))
 
 cdef uint64_t _counts[64]
 cdef uint64_t _recent = 0
@@ -202,6 +224,8 @@ cdef void _under_other_ballot(const Replica *r, int64_t now, const Frame *frame,
         _count(LOW_PREPARE, frame.type == FRAME_PREPARE)
         _count(LOW_ACCEPT, frame.type == FRAME_ACCEPT)
         _count(DEPOSED_ASKS, frame.type == FRAME_HEARTBEAT and (<const Heartbeat *>ballot).sent_at != 0)
+        _count(DEPOSED_IN_ROUND, frame.type == FRAME_HEARTBEAT and (<const Heartbeat *>ballot).sent_at != 0
+               and ballot.round == r.promised.round and frame.chosen < r.chosen)
         return
     _count(DEPOSED_WITH_REQUESTS, r.given.head != NULL)
     if frame.type == FRAME_PREPARE:
@@ -230,12 +254,43 @@ cdef void _under_own_ballot(const Replica *r, uint32_t index, const Frame *frame
         _forward(r, index, frame)
 
 
+cdef void _at_holder(const Replica *r, const Frame *frame) noexcept nogil:
+    cdef const Accept *accept = <const Accept *>(frame + 1)
+    if frame.type in (FRAME_PREPARE, FRAME_ACCEPT):
+        _count(HOLDER_LEAVES_BALLOT, ballot_compare(&accept.ballot, &r.promised) > 0)
+    if frame.type == FRAME_ACCEPT and ballot_compare(&accept.ballot, &r.promised) == 0:
+        _count(HOLDER_GETS_CHANGE, accept.instance >= r.chosen and accept.value.kind in (VALUE_CHANGE, VALUE_LEADER))
+    _count(HOLDER_FETCHES, frame.type == FRAME_LEARNED and frame.chosen > r.chosen)
+
+
+cdef void _with_shares(const Replica *r, int64_t now, uint32_t index, const Frame *frame) noexcept nogil:
+    cdef const Share *body = <const Share *>(frame + 1)
+    cdef const Slot *next = _slot(r, r.chosen)
+    if r.share_index != 0 and now < r.share_from + lease_length(&r.members) and ballot_compare(&r.share_ballot, &r.promised) == 0:
+        _at_holder(r, frame)
+    if next != NULL and next.chosen:
+        _count(TAKE_OVER_AWAITS if r.chosen <= r.takeover_end else HOLDER_AWAITED, True)
+    if frame.type == FRAME_PREPARE:
+        _count(RIVAL_HAS_SHARED, r.share_asked != 0 and frame.chosen < r.members.leader_as_of and frame.chosen >= r.members.in_force > 0
+               and body.ballot.node != r.members.leader and ballot_compare(&body.ballot, &r.promised) > 0)
+    elif frame.type == FRAME_ASK_SHARE and r.role == ROLE_LEADER and body.ballot.round != 0:
+        _count(ASK_WITHOUT_LEASE, now >= leadership_lease(r))
+    elif frame.type == FRAME_ASK_SHARE and r.role == ROLE_LEADER and now < r.holders[index].since + lease_length(&r.members):
+        _count(GIVE_BACK if body.request.token > r.holders[index].request.token else LATE_GIVE_BACK, True)
+    elif frame.type == FRAME_SHARE:
+        _count(SHARE_AHEAD, frame.chosen > r.chosen)
+        _count(SHARE_OF_EARLIER_RUN, body.request.restart_count != r.restart_count)
+        _count(SHARE_BELOW_CHANGE, frame.chosen < max(r.members.as_of, r.members.leader_as_of))
+
+
 cdef void rare_frame(const Replica *r, int64_t now, const Frame *frame) noexcept nogil:
     cdef uint32_t index = membership_index(&r.members, frame.sender)
     cdef const Ballot *ballot = <const Ballot *>(frame + 1)     # most bodies begin with one
     if index == NO_ROW or index == r.self:
         return
     _count(TABLE_AHEAD, r.chosen < r.members.as_of)
+    if r.members.lease & LEASE_SHARED:
+        _with_shares(r, now, index, frame)
     if r.role == ROLE_LEADER:
         _count(READ_IN_CHANGE, _changing(r) and _read_waits(r))
         _count(READ_BEFORE_TAKE_OVER, r.chosen <= r.takeover_end and _read_waits(r))
@@ -251,6 +306,8 @@ cdef void rare_frame(const Replica *r, int64_t now, const Frame *frame) noexcept
         _count(OLD_VOTE, r.role == ROLE_LEADER and ballot_compare(ballot, &r.ballot) < 0)
     elif frame.type == FRAME_READ_INDEX:
         _count(QUESTION_IN_CHANGE, r.role == ROLE_LEADER and ballot.round != 0 and _changing(r))
+        _count(QUESTION_IN_ROUND, r.role == ROLE_LEADER and r.leader_settled and ballot.round == r.ballot.round
+               and ballot.node > r.ballot.node)
     elif frame.type == FRAME_TRANSFER:
         _count(TRANSFER_OF_LEASE, now < r.grant_until)
     elif (frame.type in (FRAME_PROMISE_VALUE, FRAME_PROMISE, FRAME_HEARTBEAT_REPLY, FRAME_FORWARD)

@@ -19,9 +19,9 @@ __all__ = ["Adversary", "Plot", "Tactics", "draw_tactics"]
 #: A leader with a read loses these frames, because they would tell it what it has missed.
 NEWS: Final = "accept,accepted,learn,learned,prepare"
 #: The old frames that could mislead a leader, a candidate, and a follower.
-FOR_LEADERS: Final = "accepted", "reply", "forward", "question", "report", "promise"
+FOR_LEADERS: Final = "accepted", "reply", "forward", "question", "report", "promise", "ask_share"
 FOR_CANDIDATES: Final = "report", "promise"
-FOR_FOLLOWERS: Final = "prepare", "accept", "heartbeat", "index", "refusal", "transfer", "forward"
+FOR_FOLLOWERS: Final = "prepare", "accept", "heartbeat", "index", "refusal", "transfer", "forward", "share"
 
 #: In an endgame, a leader that lags learns at most so many instances.
 SLOW_INSTANCES: Final = 8
@@ -34,6 +34,7 @@ EXTRAS: Final[dict[str, float]] = {
     "change": 3, "tell": 1, "wipe": 1, "checkpoint": 1, "crash": 1, "stall": 1, "repeat": 2, "tick": 1, "rest": 0.5,
     "resign": 1, "hand_over": 1, "lease": 1, "read": 1, "request": 3, "forward_again": 1, "leave_and_return": 1,
     "rotate": 3, "split": 2, "elect_straggler": 1, "overrule": 2, "flood": 2, "call_again": 2, "replace": 2, "swap": 1,
+    "tie": 2, "pause": 1,
 }  # fmt: skip
 #: For each subject: the episodes of all its rounds, and those of every other one.
 SUBJECTS: Final[dict[str, tuple[dict[str, float], tuple[str, ...]]]] = {
@@ -41,21 +42,26 @@ SUBJECTS: Final[dict[str, tuple[dict[str, float], tuple[str, ...]]]] = {
     "changes": ({"change": 4, "elect": 3, "fetch": 3}, ("rotate", "elect_straggler", "wipe", "tell")),
     "rivals": ({"split": 3, "rotate": 6, "change": 1, "work": 1}, ("elect_straggler",)),
     "calls": ({"write": 3, "forward_again": 3}, ("change", "leave_and_return", "request", "resign", "repeat", "crash")),
-    "reads": ({"read": 3}, ("change", "repeat", "crash", "wipe")),
+    "reads": ({"read": 3}, ("change", "repeat", "crash", "wipe", "tie")),
     "idleness": ({"rest": 4}, ("change", "wipe", "read", "lease", "repeat")),
     "leases": ({"lease": 3}, ("change", "hand_over", "crash", "tick", "wipe")),
+    "shares": (
+        {"share": 6, "mislead_holder": 2},
+        ("lease", "change", "split", "hand_over", "crash", "stall", "wipe", "checkpoint", "pause", "overrule", "rest"),
+    ),
     "lost votes": ({"overrule": 4, "elect": 3, "write": 2}, ("crash", "checkpoint", "change", "repeat")),
     "restarts": ({"call_again": 4, "flood": 2, "write": 2}, ("read", "request", "resign", "repeat", "forward_again")),
     "incarnations": ({"replace": 3, "elect": 3, "swap": 1, "lease": 1}, ("read", "request", "stall", "change")),
 }
 #: The faults of these subjects need the longest ways, so they get twice as many rounds.
-DEEP_SUBJECTS: Final = "rivals", "calls", "incarnations"
+DEEP_SUBJECTS: Final = "rivals", "calls", "incarnations", "shares"
 #: The numbers of nodes and of first voters that a cluster is drawn from.
 USUAL_SIZES: Final = (3, 3, 4, 5, 5, 6), (1, 2, 3, 3, 4, 5, 5)
 SIZES: Final[dict[str, tuple[Sequence[int], Sequence[int]]]] = {
     "changes": ((3, 4, 5, 5, 6, 6), (1, 1, 2, 3, 3, 5)),
     "rivals": ((3, 4, 5, 5, 6, 6), (1, 1, 2, 3, 3, 5)),
     "lost votes": ((3, 5, 5, 5, 6), (3, 5, 5, 5)),  # among five, a majority can miss a leader and one of its followers
+    "shares": ((3, 3, 4, 5, 5), (3, 3, 3, 4, 5)),  # a majority must be able to do without a holder
     "incarnations": ((3, 3, 3, 4, 5), (3, 3, 3, 4, 5)),  # in a small cluster, a majority depends on the one node
 }
 
@@ -102,10 +108,10 @@ class Tactics:
 
 
 class Plot(NamedTuple):
-    """Narrows a search to one subject, and to three nodes that go through these sets of voters."""
+    """Narrows a search to one subject. With ``voters``, it has three nodes that go through these sets of voters."""
 
     subject: str
-    voters: Sequence[str]
+    voters: Sequence[str] = ()
 
 
 def draw_tactics(dice: Random, plot: Plot | None = None) -> Tactics:
@@ -167,6 +173,8 @@ class Adversary:
             episode = self._elect
         elif lacks_leases and self._chance(0.5):  # leases matter only for what follows them, so they come early
             episode = self._lease
+        elif "share" in self._tactics.weights and not self._holders() and self._chance(0.5):
+            episode = self._share
         episode()
         if self._chance(0.6):
             self._move("drop")
@@ -174,6 +182,8 @@ class Adversary:
 
     def endgame(self) -> None:
         """Tries to turn a hidden fault into a violation. The moves are no beginning for other runs, so they may be many."""
+        if self._holders() and self._chance(0.9):
+            self._bypass(self._dice.choice(self._holders()))
         if self._chance(0.15):
             self._restore_from_disks()
             return
@@ -246,6 +256,39 @@ class Adversary:
             self._move("stand", hearers[0].id, above=max(node.promised[0] for node in hearers))
             self._talk_calmly(hearers[0], {str(node.id) for node in hearers})
 
+    def _bypass(self, holder: Node) -> None:
+        """The others try to choose values without a holder, at once and at the last moment of its share."""
+        leader, how = self._leader_of(holder), self._dice.choice(["stay", "hand over", "resign", "crash", "rival"])
+        if how == "rival":
+            leader = self._any((each for each in self._leaders() if each is not leader), leader)
+        others = set(leader.members) - {str(holder.id)} or {str(leader.id)}
+        for node in self._nodes:
+            self._move("resume", node.id)
+            if str(node.id) in others and not node.leads and (how != "rival" or self._chance(0.5)):
+                self._move("sync", node.id)
+                self._catch_up(node, leader)
+        self._move("repeat", leader.id, "ask_share", age=self._dice.randint(0, 4))
+        if how == "hand over":
+            self._work_calmly(leader, others)
+            successor = self._any((each for each in self._nodes if each not in (leader, holder)), leader)
+            self._move("transfer", leader.id, successor.id)
+            leader = successor
+        elif how in ("resign", "crash"):
+            self._move(how, leader.id)
+            self._move("stand", leader.id)
+        for _ in range(2):
+            self._talk_calmly(leader, others)
+            self._move("write", leader.id)
+            for _ in range(1 + leader.extending):
+                self._work_calmly(leader, others)
+            self._move("near_end", holder.id)
+            self._move("connect", leader.id, _text(others))  # its timers would let it step down
+            self._move("tick", leader.id)
+
+    def _work_calmly(self, leader: Node, hearers: set[str]) -> None:
+        self._move("connect", leader.id, _text(hearers) or str(leader.id))
+        self._talk_calmly(leader, hearers)
+
     def _advance_slowly(self, leader: Node) -> None:
         """A leader that lags learns one instance after the other. At each, it sends its notice and is asked for a read."""
         fetches = self._chance(0.5) or self.cluster.is_deposed(leader)
@@ -279,6 +322,9 @@ class Adversary:
 
     def _leaders(self) -> list[Node]:
         return [node for node in self._nodes if node.leads]
+
+    def _holders(self) -> list[Node]:
+        return [node for node in self._nodes if self.cluster.holds_share(node)]
 
     def _leader(self) -> Node:
         """Returns a leader, mostly one that can still get values chosen."""
@@ -415,6 +461,24 @@ class Adversary:
         self._move("talk", f"{node.id}{informed.id}", lose="learn")
         self._move("talk", str(node.id) + _text(each.id for each in hearers), lose="accept,learn")
 
+    def _tie(self) -> None:
+        """A voter that has not heard of a leader stands in the same round, and wins by its id. Then the others read."""
+        leader = self._leader()
+        round_ = leader.ballot[0]
+        voters = [self._nodes[int(digit) - 1] for digit in leader.voters]
+        rivals = [node for node in voters if node.id > leader.id and node.promised[0] < round_]
+        if not leader.established or not rivals:
+            return
+        rival, others = self._dice.choice(rivals), _text(node.id for node in voters if node is not leader)
+        self._move("drop")
+        self._catch_up(rival, leader)
+        self._move("stand", rival.id, above=round_ - 1)
+        self._move("talk", f"{rival.id}{others}", lose=self._dice.choice(["", "accept,heartbeat"]))
+        self._ask_for_read(leader)
+        node = self._dice.choice(voters)
+        self._move("read", node.id)
+        self._move("talk", f"{node.id}{leader.id}", lose=NEWS, shield=True)
+
     def _overrule(self) -> None:
         """The open values of a leader reach a minority. The other voters then elect a rival, which knows nothing of them."""
         leader = self._leader()
@@ -529,13 +593,69 @@ class Adversary:
         node = self._leader()
         hearers = self._hearers(node)
         if not node.has_leases or self._chance(0.2):
-            self._move("lease", node.id, self._dice.choice([0, 200, 500, 500, 2000]))
+            shared = "share" in self._tactics.weights and self._chance(0.8)
+            self._move("lease", node.id, self._dice.choice([0, 200, 500, 500, 2000]), shared=shared)
             self._talk_calmly(node, hearers)
         self._move("connect", node.id, _text(hearers) or str(node.id))
         if self._chance(0.3):  # the grants are slow
             self._move("talk", str(node.id) + _text(hearers), frames=len(hearers - {str(node.id)}))
             self._move("wait", 100)
         self._talk_calmly(node, hearers)
+
+    # -- episodes of shares
+
+    def _share(self) -> None:
+        """A leader renews its lease, and some voters ask for shares. Some of the frames are slow."""
+        leader = self._leader()
+        hearers = self._hearers(leader) | set(leader.members if self._chance(0.6) else "")
+        if leader.awaits_holders and self._chance(0.5):
+            self._move("wait", self._dice.choice([210, 510, 2010]))
+        if not leader.shares_leases:
+            self._move("lease", leader.id, self._dice.choice([200, 500, 2000]), shared=True)
+            self._talk_calmly(leader, hearers)
+        for _ in range(self._dice.randint(1, 2)):
+            self._move("wait", self._dice.choice([30, 30, 150]))
+            self._work_calmly(leader, hearers)
+        if self._chance(0.2):  # the leader goes on before it answers
+            self._move("write", leader.id)
+            self._talk_calmly(leader, self._hearers(leader))
+        self._move("wait", self._dice.choice([1, 1, 1, 60]))
+        if self._chance(0.9):
+            self._talk_calmly(leader, hearers)
+
+    def _mislead_holder(self) -> None:
+        """Something makes a voter's share void, or lets the leader forget it. Then an old frame tries to bring it back."""
+        node = self._any(self._holders(), self._node())
+        leader = self._leader_of(node)
+        how = self._dice.choice(["resign", "crash", "lease", "change", "lag"])
+        self._move("wait", 30)
+        self._move("connect", leader.id, leader.members)
+        self._move("talk", f"{leader.id}{leader.members}", lose=self._dice.choice(["", "ask_share"]), shield=True)
+        if how == "lag":  # its request is answered after the others have gone on
+            self._move("write", leader.id)
+            self._move("talk", f"{leader.id}{leader.members}", lose="heartbeat,learn", shield=True)
+        self._move("wait", 1)
+        self._move("drop")
+        if how in ("resign", "crash"):
+            self._move(how, node.id)
+        elif how == "lease":
+            self._move("lease", leader.id, self._dice.choice([0, 200, 2000]), shared=self._chance(0.5))
+        elif how == "change":
+            self._ask_for_change(leader)
+        if how != "lag":
+            self._move("talk", f"{leader.id}{leader.members}", lose=self._dice.choice(["", "heartbeat,learn"]), shield=True)
+        if self._chance(0.5):
+            self._share()
+        self._move("repeat", leader.id, "ask_share", age=self._dice.randint(0, 4))
+        self._move("repeat", node.id, "share")
+
+    # -- episodes of time
+
+    def _pause(self) -> None:
+        """A node goes on with an old reading of its clock."""
+        node = self._any((each for each in self._nodes if each.paused and self._chance(0.7)), self._leader())
+        self._move("resume" if node.paused else "pause", node.id)
+        self._move("wait", self._dice.choice([1, 150, 400]))
 
     def _tick(self) -> None:
         node = self._leader() if self._chance(0.5) else self._node()

@@ -19,7 +19,7 @@ __all__ = ["Move", "Schedule", "parse", "play", "replay", "shrink", "text_of"]
 #: The arguments that are texts although they consist of digits, by name or by (move, position).
 SETS_OF_NODES: Final = {"voters", "observers", "learners", "slow_clocks", ("talk", 0), ("change", 1), ("connect", 1)}
 #: The options without a value.
-SWITCHES: Final = {"named", "far", "small_queue", "shield", "twice", "backwards", "lost", "runs_on"}
+SWITCHES: Final = {"named", "far", "small_queue", "shield", "twice", "backwards", "lost", "runs_on", "shared"}
 
 
 class Move(NamedTuple):

@@ -24,7 +24,7 @@ from typing import Final
 
 from model_checking import _rare_states
 from model_checking._bare_cluster import BareCluster, Node
-from model_checking.adversary import Adversary, Plot, Tactics, draw_tactics
+from model_checking.adversary import SUBJECTS, Adversary, Plot, Tactics, draw_tactics
 from model_checking.schedules import Move, Schedule, parse, play, shrink, text_of
 
 __all__ = ["Result", "search"]
@@ -103,6 +103,18 @@ def _leases(cluster: BareCluster) -> Iterator[Hashable]:
                 cluster.holds_lease(leader), leader.changing, leader.extending, leader.gave_up_lease,
                 leader.chosen < cluster.chosen, len(leader.newest_voters) // 2 - len(free), leader.ballot[0] > 1,
                 any(node.stands for node in cluster.nodes),
+            )  # fmt: skip
+
+
+def _shares(cluster: BareCluster) -> Iterator[Hashable]:
+    """How each holder stands to its leader, and to the rivals of that leader."""
+    for node in cluster.nodes:
+        if cluster.holds_share(node):
+            leader = cluster.nodes[node.promised[1] - 1]
+            rivals = tuple((each.established, each.extending, each.ballot > node.promised) for each in _leaders(cluster) if each is not leader)
+            yield (
+                leader.leads and leader.ballot == node.promised, leader.awaits_holders, leader.paused, leader.version > 1,
+                cluster.holds_lease(leader), node.chosen < cluster.chosen, bool(node.open_votes), rivals,
             )  # fmt: skip
 
 
@@ -195,6 +207,7 @@ VIEWS: Final[dict[str, Sequence[Look]]] = {
     "reads": (_rivals, _reads),
     "idleness": (_sleepers,),
     "leases": (_rivals, _leases),
+    "shares": (_rivals, _shares),
     "lost votes": (_votes, _lost_votes),
     "restarts": (_calls, _reads),
     "incarnations": (_incarnations,),
@@ -326,6 +339,7 @@ def main(arguments: list[str] | None = None) -> int:
     )
     parser.add_argument("--seconds", type=float, default=60, help="processor time to search for (default: 60)")
     parser.add_argument("--runs", type=int, help="number of runs, instead of a time")
+    parser.add_argument("--subject", choices=SUBJECTS, help="search only this subject (default: all in turn)")
     parser.add_argument("--seed", type=int, help="the same seed gives the same runs (default: a new one)")
     parser.add_argument(
         "--rare-states", action="store_true", help="also fail if a rare state is never reached; needs minutes"
@@ -343,7 +357,8 @@ def main(arguments: list[str] | None = None) -> int:
             parser.error(str(error))
     seed = secrets.randbelow(10**9) if options.seed is None else options.seed
     print(f"--seed {seed}", flush=True)
-    result = search(seed, runs=options.runs or 0, seconds=options.seconds, progress=sys.stderr.isatty())
+    plot = Plot(options.subject) if options.subject else None
+    result = search(seed, runs=options.runs or 0, seconds=options.seconds, plot=plot, progress=sys.stderr.isatty())
     print(result)
     if result.violation is not None:
         print(f"VIOLATION: {result.violation}, after this schedule:\n\n{text_of(result.schedule)}")

@@ -23,7 +23,7 @@ LEADERSHIP: Final[tuple[Mutant, ...]] = (
         "lease-forgotten-at-restart",
         "21: a restarted node makes promises at once, although it may have granted a lease",
         "_core.pyx:replica_start",
-        "    r.grant_until = now + <int64_t>r.members.lease if r.members.lease else 0\n",
+        "    r.grant_until = now + lease_length(&r.members) if r.members.lease else 0\n",
         "    r.grant_until = 0\n",
         hunt="idle",
     ),

@@ -13,7 +13,7 @@ HELLO, REFUSE, BOOTSTRAP, BOOTSTRAP_OK, BOOTSTRAPPED, PIECE, JOIN, WELCOME, MEMB
 PREVOTE, PREVOTE_REPLY, PREPARE, PROMISE_VALUE, PROMISE, REJECT, ACCEPT, ACCEPTED = range(16, 24)
 HEARTBEAT, HEARTBEAT_REPLY, LEARN, LEARNED, FORWARD, FORWARD_REFUSED = range(24, 30)
 LOG_TRUNCATED = 30
-READ_INDEX, READ_INDEX_REPLY, TRANSFER, ASK_TRANSFER, SLEEP = range(32, 37)
+READ_INDEX, READ_INDEX_REPLY, TRANSFER, ASK_TRANSFER, SLEEP, ASK_SHARE, SHARE = range(32, 39)
 RECORD_BOOTSTRAP, RECORD_BOOTSTRAPPED, RECORD_PROMISE, RECORD_ACCEPT, RECORD_LEARN, RECORD_WATERMARK, RECORD_BASE = (
     range(3, 10)
 )
@@ -38,7 +38,7 @@ NAMES = {
     HEARTBEAT_REPLY: "heartbeat_reply", LEARN: "learn", LEARNED: "learned", FORWARD: "forward",
     FORWARD_REFUSED: "forward_refused", LOG_TRUNCATED: "log_truncated", READ_INDEX: "read_index",
     READ_INDEX_REPLY: "read_index_reply", TRANSFER: "transfer", ASK_TRANSFER: "ask_transfer", SLEEP: "sleep", ALIVE: "alive",
-    PROBE: "probe", RECEIPT: "receipt",
+    PROBE: "probe", RECEIPT: "receipt", ASK_SHARE: "ask_share", SHARE: "share",
 }  # fmt: skip
 
 # A start of a node, in HELLO, in STARTS and in the log.
@@ -81,6 +81,8 @@ LAYOUTS: dict[int, list[tuple[str, str]]] = {
     SLEEP: [("ballot", "B")],
     ALIVE: [("every", "Q"), ("wall", "q"), ("asks", "Q")],
     ASK_TRANSFER: [("ballot", "B"), ("reachable", "I"), ("busy", "I")],
+    ASK_SHARE: [("ballot", "B"), ("token", "Q"), ("restart_count", "I"), ("incarnation_tag", "I")],
+    SHARE: [("ballot", "B"), ("token", "Q"), ("restart_count", "I"), ("incarnation_tag", "I")],
     READ_INDEX: [("promised", "B"), ("token", "Q"), ("restart_count", "I"), ("incarnation_tag", "I")],
     READ_INDEX_REPLY: [("token", "Q"), ("restart_count", "I"), ("incarnation_tag", "I"), ("index", "Q")],
 }  # fmt: skip

@@ -13,19 +13,18 @@ from libc.string cimport memcpy, memset
 
 from paxos.native.protocol._links cimport LANE_COUNT
 from paxos.native.protocol._types cimport (
-    ADDRESS_MAX_BYTES, ALPHA, Accept, Accepted, Alive, AskTransfer, Ballot, BootstrapHead, Change, ChunkHead, Dropped,
-    Effect, FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_ALIVE, FRAME_ASK_TRANSFER, FRAME_BOOTSTRAP, FRAME_BOOTSTRAPPED,
-    FRAME_BOOTSTRAP_OK, FRAME_FORWARD, FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY, FRAME_HELLO,
-    FRAME_JOIN, FRAME_LEARN, FRAME_LEARNED, FRAME_LOG_TRUNCATED, FRAME_MAGIC, FRAME_MEMBERS, FRAME_PEER_MESSAGE,
-    FRAME_PIECE, FRAME_PREPARE, FRAME_PREVOTE, FRAME_PREVOTE_REPLY, FRAME_PROBE, FRAME_PROMISE, FRAME_PROMISE_VALUE,
-    FRAME_READ_INDEX, FRAME_READ_INDEX_REPLY, FRAME_RECEIPT, FRAME_REFUSE, FRAME_REJECT, FRAME_SLEEP, FRAME_STARTS,
-    FRAME_TRANSFER, FRAME_WELCOME, Forward, ForwardRefused, Frame, Heartbeat, HeartbeatReply, Hello, INSTANCE_MAX, Join,
-    LEASE_MAX_NS, Leadership, Learn, Learned, LogTruncated, MAX_MEMBERS, MEMBER_LEAVING, MEMBER_VOTER, Member,
-    MembershipHead, MembershipRow, Outbox, PIECE_MIN_BYTES, PeerMessage, Piece, Prepare, Prevote, PrevoteReply, Probe,
-    Promise, PromiseValue, ROUND_MAX, ReadIndex, ReadIndexReply, Receipt, Record, RecordAccept, RecordBase,
-    RecordIdentity, RecordLearn, RecordPromise, RecordWatermark, RecordWrite, Refuse, Reject, SETTLE_FULL,
-    SETTLE_NOT_AVAILABLE, SETTLE_OVERLOADED, Sleep, Stamp, Start, Transfer, VALUE_BATCH, VALUE_CHANGE, VALUE_LEADER,
-    VALUE_NOOP, VERSION_MAX, Value, ValueHead, value_new, value_unref, xrealloc,
+    ADDRESS_MAX_BYTES, ALPHA, Accept, Accepted, Alive, AskTransfer, Ballot, BootstrapHead, Change, ChunkHead, Dropped, Effect,
+    FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_ALIVE, FRAME_ASK_SHARE, FRAME_ASK_TRANSFER, FRAME_BOOTSTRAP, FRAME_BOOTSTRAPPED,
+    FRAME_BOOTSTRAP_OK, FRAME_FORWARD, FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY, FRAME_HELLO, FRAME_JOIN,
+    FRAME_LEARN, FRAME_LEARNED, FRAME_LOG_TRUNCATED, FRAME_MAGIC, FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PIECE, FRAME_PREPARE,
+    FRAME_PREVOTE, FRAME_PREVOTE_REPLY, FRAME_PROBE, FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_READ_INDEX, FRAME_READ_INDEX_REPLY,
+    FRAME_RECEIPT, FRAME_REFUSE, FRAME_REJECT, FRAME_SHARE, FRAME_SLEEP, FRAME_STARTS, FRAME_TRANSFER, FRAME_WELCOME, Forward,
+    ForwardRefused, Frame, Heartbeat, HeartbeatReply, Hello, INSTANCE_MAX, Join, Leadership, Learn, Learned, LogTruncated,
+    MAX_MEMBERS, MEMBER_LEAVING, MEMBER_VOTER, Member, MembershipHead, MembershipRow, Outbox, PIECE_MIN_BYTES, PeerMessage, Piece,
+    Prepare, Prevote, PrevoteReply, Probe, Promise, PromiseValue, ROUND_MAX, ReadIndex, ReadIndexReply, Receipt, Record,
+    RecordAccept, RecordBase, RecordIdentity, RecordLearn, RecordPromise, RecordWatermark, RecordWrite, Refuse, Reject,
+    SETTLE_FULL, SETTLE_NOT_AVAILABLE, SETTLE_OVERLOADED, Share, Sleep, Stamp, Start, Transfer, VALUE_BATCH, VALUE_CHANGE,
+    VALUE_LEADER, VALUE_NOOP, VERSION_MAX, Value, ValueHead, lease_is_valid, value_new, value_unref, xrealloc,
 )
 
 from paxos.syscalls import PORTABLE
@@ -117,7 +116,7 @@ _SIZES = {
     "Change": (sizeof(Change), 8), "MembershipHead": (sizeof(MembershipHead), 56),
     "Leadership": (sizeof(Leadership), 32), "MembershipRow": (sizeof(MembershipRow), 40),
     "RecordBase": (sizeof(RecordBase), 40), "Start": (sizeof(Start), 48),
-    "Dropped": (sizeof(Dropped), 8), "Probe": (sizeof(Probe), 64), "Receipt": (sizeof(Receipt), 52),
+    "Dropped": (sizeof(Dropped), 8), "Probe": (sizeof(Probe), 64), "Receipt": (sizeof(Receipt), 52), "Share": (sizeof(Share), 48),
 }
 for _name, (_is, _should) in _SIZES.items():
     if _is != _should:
@@ -194,6 +193,7 @@ for _type, _size in {
     FRAME_LOG_TRUNCATED: sizeof(LogTruncated), FRAME_PEER_MESSAGE: sizeof(PeerMessage), FRAME_READ_INDEX: sizeof(ReadIndex),
     FRAME_READ_INDEX_REPLY: sizeof(ReadIndexReply), FRAME_TRANSFER: sizeof(Transfer), FRAME_ASK_TRANSFER: sizeof(AskTransfer),
     FRAME_SLEEP: sizeof(Sleep), FRAME_ALIVE: sizeof(Alive), FRAME_PROBE: sizeof(Probe), FRAME_RECEIPT: sizeof(Probe),
+    FRAME_ASK_SHARE: sizeof(Share), FRAME_SHARE: sizeof(Share),
 }.items():
     _fixed[<uint8_t>_type] = _size
 
@@ -201,7 +201,8 @@ for _type, _size in {
 cdef int _ballots[256]              # by frame type: number of ballots at the beginning of the body
 cdef int _instance[256]             # by frame type: offset of an instance in the body, plus 1; 0: there is none
 for _type in (FRAME_PREVOTE, FRAME_PROMISE, FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY,
-              FRAME_FORWARD, FRAME_FORWARD_REFUSED, FRAME_TRANSFER, FRAME_ASK_TRANSFER, FRAME_SLEEP, FRAME_READ_INDEX):
+              FRAME_FORWARD, FRAME_FORWARD_REFUSED, FRAME_TRANSFER, FRAME_ASK_TRANSFER, FRAME_SLEEP, FRAME_READ_INDEX,
+              FRAME_ASK_SHARE, FRAME_SHARE):
     _ballots[<uint8_t>_type] = 1
 for _type in (FRAME_PREVOTE_REPLY, FRAME_PREPARE, FRAME_PROMISE_VALUE, FRAME_REJECT):
     _ballots[<uint8_t>_type] = 2
@@ -306,7 +307,7 @@ cdef int members_check(const uint8_t *data, size_t size) noexcept nogil:
     if size < sizeof(MembershipHead):
         return -1
     memcpy(&head, data, sizeof(MembershipHead))
-    if head.lease > LEASE_MAX_NS or head.count > MAX_MEMBERS or head.before >> head.count:
+    if not lease_is_valid(head.lease) or head.count > MAX_MEMBERS or head.before >> head.count:
         return -1
     if head.alpha >= ALPHA or head.in_force > INSTANCE_MAX:
         return -1
@@ -332,7 +333,7 @@ cdef int value_check(const ValueHead *head, const uint8_t *data, size_t availabl
         memcpy(&leadership, data, sizeof(Leadership))
         if leadership.takeover == 1:
             return 0 if leadership.number <= INSTANCE_MAX else -1
-        return 0 if leadership.takeover == 0 and leadership.number <= LEASE_MAX_NS else -1
+        return 0 if leadership.takeover == 0 and lease_is_valid(leadership.number) else -1
     if head.kind != VALUE_BATCH:
         return -1
     if _check_chunks(data, head.size, &values) <= 0 or values != head.count:

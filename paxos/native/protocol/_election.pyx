@@ -392,6 +392,7 @@ cdef void election_extend(Replica *r) noexcept nogil:
     if not is_majority(r.members.voters, r.promises | bit(r.self)):
         return
     r.extending = False
+    r.quorum_at = r.now             # until now, these voters may have had another leader, which gave them shares (rule 96)
     # The leader must propose all reported values again before it proposes new ones (rule 4). This holds for reports
     # from the election and from the new voters.
     for i in range(first, r.chosen + r.slot_capacity):

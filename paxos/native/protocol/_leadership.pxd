@@ -3,8 +3,11 @@ from libc.stdint cimport int64_t, uint32_t, uint64_t
 from paxos.native.protocol._replica cimport Replica
 from paxos.native.protocol._types cimport Ballot, Frame, HeartbeatReply, Value
 
+cdef enum:
+    DRIFT_SHIFT = 6                 # a holder shortens its lease by 1/64, so each clock may be wrong by 0.7 %
+
 # Makes a value to propose. With `takeover`, the value says that this node has taken over as leader.
-# Otherwise it sets the length of leases to `lease` ns.
+# Otherwise it sets Membership.lease.
 cdef Value *leadership_value(const Replica *r, bint takeover, uint64_t lease) noexcept nogil
 cdef void leadership_chosen(Replica *r, uint64_t instance, const Value *value) noexcept nogil
 # Called when the newest log record contains the current lease duration. After that record is durable, this node may grant leases.

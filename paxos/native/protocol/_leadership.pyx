@@ -19,7 +19,7 @@ counted. So no take-over is counted twice.
 - After a restart, a node may still be bound by a lease that it granted earlier. So for the length of one lease, it
   promises ballots only to the leader that may hold that lease.
 
-Leases have no influence on which values are chosen.
+Leases have no influence on which values are chosen. The voters may share the lease: see _lease_shares.
 
 **Handing over.** The leader stops proposing new values, and gives up the lease of its ballot for good. When all its
 instances are chosen, it asks the other node to start an election at once (TRANSFER). The PREPARE of that node names the
@@ -32,12 +32,11 @@ from paxos.native.protocol._codec cimport out_effect
 from paxos.native.protocol._membership cimport membership_led, votes
 from paxos.native.protocol._replica cimport ROLE_LEADER, Replica, frame_begin, frame_end, promise_here, slack, slack_of_voters
 from paxos.native.protocol._types cimport (
-    Ballot, EFFECT_LEADERSHIP, Effect, FRAME_TRANSFER, Frame, HeartbeatReply, Leadership, NO_ROW, Transfer,
-    VALUE_LEADER, Value, ballot_compare, bit, is_quorum_of_all, value_new,
+    Ballot, EFFECT_LEADERSHIP, Effect, FRAME_TRANSFER, Frame, HeartbeatReply, Leadership, NO_ROW, Transfer, VALUE_LEADER, Value,
+    ballot_compare, bit, is_quorum_of_all, lease_length, value_new,
 )
 
 cdef enum:
-    DRIFT_SHIFT = 6                 # the leader shortens its lease by 1/64, so each clock may be wrong by 0.7 %
     # The wait before a hand-over to a higher-priority member is at most 1024 * election_max, by default ten minutes.
     PREFERRED_DOUBLINGS = 9
     MAX_LAG_INSTANCES = 1024        # a member can take over only if it lacks at most this many instances
@@ -102,6 +101,7 @@ cdef void leadership_begin(Replica *r) noexcept nogil:
     r.prefer = 0
     r.leaving = False
     r.lease_wanted = 0
+    r.quorum_at = r.now
     # This leader was elected, so all older leases have ended or were given up, including leases that this node granted.
     r.grant_until = 0
     r.granting = 0
@@ -109,7 +109,7 @@ cdef void leadership_begin(Replica *r) noexcept nogil:
 
 cdef void leadership_answered(Replica *r, uint32_t index, const Frame *frame,
                               const HeartbeatReply *body) noexcept nogil:
-    cdef uint64_t lease = min(body.lease, r.members.lease)
+    cdef uint64_t lease = min(body.lease, <uint64_t>lease_length(&r.members))
     cdef int64_t until
     r.priority[index] = body.priority
     r.full = (r.full | bit(index)) if body.full else (r.full & ~bit(index))
@@ -128,7 +128,7 @@ cdef int64_t leadership_lease(const Replica *r) noexcept nogil:
     if r.role != ROLE_LEADER or not r.leader_settled or r.released or r.members.lease == 0 or not membership_led(r):
         return 0
     if is_quorum_of_all(&r.members, r.chosen, bit(r.self)):
-        return r.now + <int64_t>r.members.lease
+        return r.now + lease_length(&r.members)
     for i in range(r.members.count):
         until = r.granted_until[i]
         if until <= best:
@@ -159,7 +159,7 @@ cdef uint64_t leadership_grant(Replica *r, const Ballot *ballot) noexcept nogil:
     if r.durable < r.promise_record:
         return 0
     r.grant = ballot[0]
-    r.grant_lease = r.members.lease
+    r.grant_lease = <uint64_t>lease_length(&r.members)
     r.granting = r.now
     return r.grant_lease
 

@@ -4,7 +4,7 @@
 **The watermark** is the number `chosen`. If it is n, this node knows the chosen values of instances 0 to n - 1. The
 watermark rises in these cases:
 
-- This node is the leader, and a quorum has accepted its value (`slot.chosen`).
+- This node is the leader, and a quorum has accepted its value (`slot.chosen`). So must each voter with a share of the lease.
 - The leader gives notice that the next instance is chosen, and this node has accepted a value there. This node must
   have accepted the value under the ballot of the notice or a higher one (rule 5). ACCEPT and HEARTBEAT contain notices.
 - Another node sends the chosen value (LEARNED).
@@ -26,6 +26,7 @@ from libc.string cimport memcpy
 
 from paxos.native.protocol._codec cimport chain_next, out_effect, value_copy, value_head
 from paxos.native.protocol._leadership cimport leadership_chosen, leadership_logged
+from paxos.native.protocol._lease_shares cimport is_shared, shares_wait
 from paxos.native.protocol._links cimport LANE_BULK, LANE_DATA
 from paxos.native.protocol._membership cimport (
     membership_advance, membership_chosen, membership_index, membership_install, membership_read,
@@ -147,7 +148,7 @@ cdef void _choose(Replica *r, Slot *s) noexcept nogil:
 cdef void learner_advance(Replica *r) noexcept nogil:
     cdef Slot *s = slot_of(r, r.chosen)
     cdef uint32_t durable_votes
-    while s != NULL and s.chosen:
+    while s != NULL and s.chosen and not (is_shared(r) and r.now < shares_wait(r, s)):
         durable_votes = s.acks if s.record <= r.durable else s.acks & ~bit(r.self)
         invariant(r, "chosen-by-quorum", is_quorum(&r.members, r.chosen, durable_votes))
         _choose(r, s)

@@ -33,6 +33,7 @@ from libc.string cimport memcpy, memset
 from paxos.native.protocol._membership_changes cimport changes_due, changes_forget, changes_tick
 from paxos.native.protocol._codec cimport out_effect, value_head
 from paxos.native.protocol._leadership cimport leadership_begin, leadership_tell, leadership_tick, leadership_value
+from paxos.native.protocol._lease_shares cimport is_shared
 from paxos.native.protocol._links cimport LinkState, link_sending
 from paxos.native.protocol._membership cimport (
     membership_covers, membership_index, membership_settled, membership_value, remote_leader,
@@ -447,7 +448,7 @@ cdef void proposer_resend(Replica *r, uint32_t to, bint lost) noexcept nogil:
     cdef Slot *s
     for i in range(r.chosen, r.next_instance):
         s = slot_of(r, i)
-        if s == NULL or not s.own or s.chosen:
+        if s == NULL or not s.own or (s.chosen and not is_shared(r)):       # with shares, a quorum is not enough
             continue
         missing = to & _acceptors(r, i) & ~s.acks
         if not lost:

@@ -22,7 +22,8 @@ from paxos.native.protocol._membership cimport membership_settled, votes
 from paxos.native.protocol._replica cimport ROLE_FOLLOWER, ROLE_LEADER, frame_begin, frame_end, others
 from paxos.native.protocol._requests cimport requests_wait
 from paxos.native.protocol._types cimport (
-    FRAME_ACCEPTED, FRAME_HEARTBEAT_REPLY, FRAME_SLEEP, MEMBER_LEARNER, ballot_compare, bit, is_quorum,
+    FRAME_ACCEPTED, FRAME_ASK_SHARE, FRAME_HEARTBEAT_REPLY, FRAME_SHARE, FRAME_SLEEP, MEMBER_LEARNER, ballot_compare, bit,
+    is_quorum,
 )
 
 
@@ -88,7 +89,7 @@ cdef void sleep_end(Replica *r) noexcept nogil:
 
 cdef bint sleep_ends(const Replica *r, const Frame *frame) noexcept nogil:
     # Late replies to messages from before the sleep do not wake the group, unless the sender has a higher watermark.
-    return frame.type not in (FRAME_HEARTBEAT_REPLY, FRAME_ACCEPTED) or frame.chosen > r.chosen
+    return frame.type not in (FRAME_HEARTBEAT_REPLY, FRAME_ACCEPTED, FRAME_ASK_SHARE, FRAME_SHARE) or frame.chosen > r.chosen
 
 
 cdef bint sleep_disturbed(const Replica *r, uint32_t index, bint up) noexcept nogil:
