@@ -24,7 +24,7 @@ from paxos.native.engine._queues cimport (
     queues_lease, queues_log, queues_members,
 )
 from paxos.native.engine._chosen_cache cimport cache_chosen, cache_jump
-from paxos.native.protocol._leadership cimport leadership_lease
+from paxos.native.protocol._lease_shares cimport shares_lease
 from paxos.native.protocol._membership cimport membership_index, membership_size, membership_write
 from paxos.native.engine._state cimport HeldSend, ReadJob, group_of, may_stand, shows_life
 from paxos.native.protocol._replica cimport Replica
@@ -245,11 +245,13 @@ cdef void execute_effects(Host *h, Outbox *out, HostedGroup *g) noexcept nogil:
 
 
 cdef void tell_lease(Host *h, HostedGroup *g) noexcept nogil:
-    cdef int64_t until = leadership_lease(g.replica)
+    cdef uint64_t need
+    cdef int64_t until = shares_lease(g.replica, &need)
     g.leased = until != 0
-    queues_lease(&h.queues, g.id, g.replica.chosen, until)
+    # Without marks, a reader cannot tell what an open instance changes. It asks for a read index meanwhile (rule 96).
+    queues_lease(&h.queues, g.id, g.replica.chosen, until if need == g.replica.chosen else 0)
     if g.sharing != NULL:
-        h.sharing.lease(g, g.replica.chosen, until)
+        h.sharing.lease(g, need, until)
 
 
 # ---- members ----
