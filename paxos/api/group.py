@@ -76,7 +76,8 @@ class Group(Unpicklable):
 
         When the call returns, the value is on the disks of a majority, and applied on the node that has served the call. The call
         retries after a leader change. A client also fails over to its next node. Calls that begin together usually share a log
-        write. Their order is not defined; :meth:`execute_many` keeps an order. Cancelling a call does not withdraw its value.
+        write. Their order is not defined; :meth:`execute_many` keeps an order. A cancelled call may still be applied, but
+        before the later calls of this node or client.
 
         The leader runs a command, and logs its changes. A retry may run it again, but only one run counts.
 

@@ -23,6 +23,7 @@ from paxos.group.tasks._pending import FutureMaker, of_write
 from paxos.group.tasks.completion import complete, nanoseconds
 from paxos.group.tasks.subscriptions import ENDED, NextChange
 from paxos.machine._calls import is_in_call
+from paxos.native.engine._wakeups import note_cancellation
 from paxos.status import BackupInfo
 from paxos.syscalls import monotonic
 
@@ -47,7 +48,10 @@ class Waiter(Protocol):
         """
 
     def expect_awaited(self, timeout: float, /) -> Any:
-        """Like ``expect``, but cheaper. The calling coroutine must await the completion, and do nothing else with it."""
+        """Like ``expect``, but cheaper. The calling coroutine must await the completion, and do nothing else with it.
+
+        Each exactly-once write needs this completion, because it reports its cancellation (rule 97).
+        """
 
     def expect_fact(self, timeout: float, /) -> Any:
         """Like ``expect``, but for read-only calls such as ``status``, which a local node answers at once on any thread."""
@@ -125,6 +129,10 @@ class ThreadAnswer:
 
     set_raised = set_exception
 
+    def cancel(self) -> None:
+        self._done = True
+        note_cancellation()
+
     def wait(self) -> None:
         """Waits for the result, or raises the error."""
         if self.unchecked is not None and not self._done:
@@ -134,6 +142,9 @@ class ThreadAnswer:
             self._result, error = self._outcomes.get(True, seconds)
         except queue.Empty:
             raise self._late(STUCK) from None
+        except BaseException:  # Ctrl-C, a signal handler or a timeout of gevent
+            self.cancel()
+            raise
         if error is not None:
             try:
                 raise error
@@ -155,9 +166,6 @@ class _Pause(ThreadAnswer):
     def wait(self) -> None:
         with contextlib.suppress(queue.Empty):
             self._outcomes.get(True, min(self._timeout, threading.TIMEOUT_MAX / 2))
-
-    def cancel(self) -> None:
-        self._done = True
 
 
 class ThreadWaiter:

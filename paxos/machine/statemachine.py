@@ -496,8 +496,12 @@ def calls_hook(cls: type[StateMachine]) -> Callable[[], Any]:
 
 def urgent_calls(machines: Iterable[StateMachine]) -> tuple[bytes, ...]:
     """Returns the beginnings of the commands that renew or end a lease. Load neither refuses nor delays them (rule 91)."""
-    bases = [base for machine in machines if machine.commands_of for base in machine.commands_of.__mro__]
-    return tuple([call for base in bases for call in vars(base).get("_paxos_urgent", ())])
+    return urgent_commands([machine.commands_of for machine in machines if machine.commands_of])
+
+
+def urgent_commands(owners: Iterable[type]) -> tuple[bytes, ...]:
+    """Like :func:`urgent_calls`, for the classes that define the commands."""
+    return tuple([call for owner in owners for base in owner.__mro__ for call in vars(base).get("_paxos_urgent", ())])
 
 
 def start_hook(machine: StateMachine) -> Callable[..., None]:

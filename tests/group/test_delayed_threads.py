@@ -33,7 +33,7 @@ MODULES = [
         "group/tasks/completion.py",
         "group/members/leadership.py",
     ],
-    ["group/group_runtime.py", "group/system/machines.py", "group/tasks/subscriptions.py", "node/calls/proposing.py"],
+    ["group/group_runtime.py", "group/system/machines.py", "group/tasks/subscriptions.py", "node/calls/attempts.py"],
     [
         "group/life_cycle/group_state.py",
         "group/applying/applier.py",

@@ -29,6 +29,7 @@ from mutation.mutants_lock import LOCK
 from mutation.mutants_marks import MARKS
 from mutation.mutants_members import MEMBERS
 from mutation.mutants_moves import MOVES
+from mutation.mutants_order import ORDER
 from mutation.mutants_overload import OVERLOAD
 from mutation.mutants_pages import PAGES
 from mutation.mutants_queue import QUEUE
@@ -760,6 +761,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *FLOW,
     *BACKGROUND,
     *REQUESTS,
+    *ORDER,
     *OVERLOAD,
     *VFS,
     *TLS,

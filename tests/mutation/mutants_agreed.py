@@ -281,9 +281,9 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "call-outlasts-abandoned-key",
         "39: a call expires later than a lifetime after the time that its node has seen",
-        "node/calls/proposing.py:choose_expiry",
-        "seen + lifetime))",
-        "now + lifetime))",
+        "node/calls/attempts.py:latest_expiry",
+        "seen + lifetime)",
+        "now + lifetime)",
         hunt="test node/calls/test_keys.py::test_no_call_expires_later_than_a_lifetime_after_the_present_time",
     ),
     Mutant(
@@ -305,9 +305,9 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "refusal-ends-the-doubt",
         "18: a call is refused, although an earlier attempt may reach another leader",
-        "node/calls/keyed.py:_record_outcomes",
-        "self.fail(index, VersionRefused(outcome.why))",
-        "self._outcomes[index] = VersionRefused(outcome.why)",
+        "group/calls/retry.py:_end_failed",
+        "self.retry.for_caller(error)",
+        'error if type(error).__name__ == "VersionRefused" else self.retry.for_caller(error)',
         hunt="test typed/releases/test_mixed_calls.py::test_a_refusal_says_nothing_about_an_earlier_attempt",
     ),
     Mutant(
@@ -353,18 +353,19 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "doubt-forgotten-in-a-batch",
         "18: a full table refuses a call, although an earlier attempt may be chosen",
-        "node/calls/keyed.py:fail",
-        "self._call.retry.for_caller(error)",
+        "group/calls/retry.py:_end_failed",
+        "self.retry.for_caller(error)",
         "error",
         hunt="test node/calls/test_keyed_batches.py::test_a_full_table_says_nothing_about_an_attempt_in_doubt",
     ),
     Mutant(
         "cancelled-call-repeated",
         "39: a batch gets its expiry after a call was cancelled, and proposes this call",
-        "node/calls/keyed.py:_unfinished",
-        "if caller.done():",
-        "if False:",
-        hunt="test node/calls/test_keyed_batches.py::test_a_cancelled_call_makes_no_new_attempt",
+        "group/calls/retry.py:_drop_cancelled",
+        "if has_cancelled(completions := self.completions):",
+        "if has_cancelled(completions := self.completions) and not self.calls.keys:",
+        hunt="test node/calls/test_keyed_batches.py::test_a_call_that_is_cancelled_before_its_batch_has_an_expiry_is_left_out",
+        more=(("group/calls/retry.py:_begin_attempt", " and not self.retry.doubt:", " and False:"),),
     ),
     Mutant(
         "first-attempt-outlasts-key",
@@ -385,9 +386,9 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "new-key-for-each-attempt",
         "39: each attempt of a client has another key",
-        "remote/client/writes.py:_execute_keyed",
-        "callers.forget_cancelled()",
-        "callers.keys = [key + b'2' for key in callers.keys]",
+        "remote/client/writes.py:attempt",
+        "self.ticket, keys, values",
+        'self.ticket, keys and [b"%b %f" % (key, now) for key in keys], values',
         hunt="test node/calls/test_keys.py::test_a_client_goes_on_at_another_node",
     ),
     Mutant(
@@ -433,7 +434,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "keys-count-for-no-user",
         "39: the keys of a client count like those of a node",
-        "remote/server/repeated_writes.py:keyed",
+        "remote/server/repeated_writes.py:begin_batch",
         "_quota_id(user)",
         "0",
         hunt="test group/system/test_caller_limits.py::test_the_user_decides_whose_keys_a_client_takes",
@@ -465,9 +466,9 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "full-table-ends-the-doubt",
         "39: a call is refused for lack of room while an attempt may still apply",
-        "node/calls/execute.py:outcomes_of",
-        "call.retry.for_caller(Overloaded(_FULL))",
-        "Overloaded(_FULL)",
+        "node/calls/attempts.py:results_of",
+        "raise _error(answer.code)",
+        "self.retry.doubt = False\n                raise _error(answer.code)",
         hunt="test group/system/test_caller_limits.py::test_a_refusal_after_an_attempt_in_doubt_is_not_definite",
     ),
     Mutant(
@@ -498,8 +499,8 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "client-chooses-its-user",
         "39: a client takes the place of a node",
         "remote/server/repeated_writes.py:begin_batch",
-        "(caller, number, watermark)",
-        "(secret, number, watermark)",
+        "_client_name(user.name, user.operator, secret)",
+        "secret",
         hunt="test group/system/test_caller_limits.py::test_the_user_decides_whose_place_a_client_takes",
     ),
     Mutant(
@@ -521,17 +522,17 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "new-number-for-each-attempt",
         "39: each attempt of a batch has another number",
-        "node/calls/execute.py:_send_numbered",
-        "partial(numbers.name, ticket)",
-        "lambda: numbers.name(numbers.open(bytes))",
+        "node/calls/attempts.py:name",
+        "numbers.name(self.ticket)",
+        "numbers.name(self.group.proposals.numbers.open(bytes))",
         hunt="test node/calls/test_callers.py::test_a_batch_in_doubt_is_repeated_under_its_name",
     ),
     Mutant(
         "resumed-batch-gets-a-new-number",
         "39: the second attempt of a batch has another number than the first one, which compiled code has made",
-        "node/calls/execute.py:_resume",
-        "assert ticket is not None",
-        "ticket = call.group.proposals.numbers.open(bytes)",
+        "node/calls/execute.py:resume",
+        "        write.start()",
+        "        write.ticket = None\n        write.start()",
         hunt="test node/calls/test_callers.py::test_a_batch_in_doubt_is_repeated_under_its_name",
     ),
     Mutant(

@@ -602,8 +602,8 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "bound-handle-stays-in-its-batch",
         "41: a write follows the name, although its handle is bound by now",
-        "remote/client/writes.py:_fit_to_group",
-        "not callers.group.fits(callers.handles)",
+        "remote/client/writes.py:cuts",
+        "not self.group.fits(self.of_left(calls.handles))",
         "False",
         hunt="test node/cluster/test_new_handles.py::test_a_handle_that_is_bound_meanwhile_leaves_its_batch",
     ),
@@ -626,9 +626,9 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "known-group-is-the-answer",
         "42: a client says that a name is unknown, because the group that it knows was dropped",
-        "remote/client/writes.py:_resend_if_group_dropped",
-        "if not callers.group.bound:",
-        "if True:",
+        "remote/client/writes.py:set_exception",
+        "if self.group.bound:",
+        "if False:",
         hunt="test node/cluster/test_new_handles.py::test_a_client_gives_up_the_group_that_it_knows_after_a_drop",
     ),
     Mutant(

@@ -175,8 +175,8 @@ SKIPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "node-repeats-an-overdue-call",
         "64: a node repeats a client's mixed batch until its last deadline",
-        "remote/client/_attempts.pyx:call",
-        "if self._earlier and self.retry.doubt:",
+        "remote/client/writes.py:_times",
+        "if self.retry.doubt:",
         "if False:",
         hunt=POISON + "test_a_poison_command_ends_with_its_timeout_and_its_neighbour_succeeds",
     ),

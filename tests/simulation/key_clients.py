@@ -15,7 +15,7 @@ from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.records import SYSTEM_ID
 from paxos.group.system.system_machine import SystemMachine
 from paxos.machine.calls import Outcome, required_key
-from paxos.node.calls.keyed import abandon, execute
+from paxos.node.calls.execute import abandon, execute
 from paxos.testing.cluster import MS, SimReplica, Violation
 from simulation.callback import Callback
 from simulation.workload import Client, Workload

@@ -3,7 +3,7 @@
 :mod:`paxos.node.calls.execute` has the rest.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Final, final
 
 from typing_extensions import disjoint_base
@@ -21,12 +21,11 @@ class FastSender:
     """Makes the first attempts of the batches of one group. A subclass does all other work, in these methods:
 
     - ``send(batch)`` makes all attempts of a batch whose first attempt needs more than the usual work.
-    - ``keyed_chunk(batch, lifetime_start, expiry)`` returns the values to propose for a batch with keys.
-      The first one is the record.
+    - ``keyed_chunk(machine, lifetime_start, expiry, user, requests, values)`` returns what to propose for a batch with keys.
     - ``resume(batch, ticket, lifetime_start, expiry, proposed_at)`` returns the completion for a first attempt that did not
-      return all results. A batch with keys has no ticket.
-    - ``fail(batch, error)`` ends the calls of a batch.
-    - ``watch(batch, first, last)`` is that of :class:`paxos.group.calls.deadlines.Deadlines`.
+      return all results.
+
+    It also has a ``watcher``, a :class:`paxos.group.calls.deadlines.Deadlines`.
     """
 
     def __init__(
@@ -51,14 +50,17 @@ class ClientBatch:
     - ``finish(results)`` answers the client, if the first attempt has returned all results.
     - ``resume()`` returns the completion for each other outcome of that attempt.
 
-    ``name`` is the id of the caller, the number and the watermark. For ``more`` and ``has_begun``, see ``Proposing``.
+    ``name`` is the id of the caller, the number and the watermark. A batch with ``keys`` has none, and counts against the quota
+    of ``user``. The attempt may exceed its timeout by ``more`` seconds. ``has_begun``: load must not refuse it.
     """
 
     sender: Final[Any]
     reply: Final[Completion]
     values: Final[list[bytes]]
     machine: Final[int]
-    name: Final[tuple[bytes, int, int]]
+    keys: Final[list[Request] | None]
+    name: Final[tuple[bytes, int, int] | None]
+    user: Final[int]
     expiry: Final[int]
     timeout: Final[float]
     more: Final[float]
@@ -74,8 +76,10 @@ class ClientBatch:
         sender: FastSender,
         reply: Completion,
         values: list[bytes],
+        keys: list[Request] | None,
         machine: int,
-        name: tuple[bytes, int, int],
+        name: tuple[bytes, int, int] | None,
+        user: int,
         expiry: int,
         timeout: float,
         more: float,
@@ -91,31 +95,23 @@ class ClientBatch:
 
 @final
 class Together:
-    """The calls of ``execute`` that share a batch, and the completion of this batch."""
-
-    is_sent: bool
-    """Whether an attempt is in flight. Even cancelled calls need its answer, because the leader may not have run them."""
+    """The calls of ``execute`` that share a batch."""
 
     @property
     def values(self) -> list[bytes]: ...
     @property
     def completions(self) -> list[Completion]: ...
     @property
-    def forms(self) -> list[_Form]: ...
-    @property
-    def requests(self) -> list[Request]:
-        """The key and the value of each call. Only a batch with keys has requests."""
-    @property
-    def timeout(self) -> float: ...
+    def keys(self) -> list[Request] | None:
+        """The key and the original value of each call."""
     @property
     def deadlines(self) -> list[float]: ...
     @property
     def machine(self) -> int: ...
-    def move_out(self, indexes: list[int]) -> Together:
-        """Moves calls to a new batch. They keep their deadlines."""
-    def done(self) -> bool: ...
+    def done(self) -> bool:
+        """Whether no caller waits for the first attempt."""
     def set_result(self, results: list[object]) -> None: ...
-    def set_exception(self, error: BaseException, /) -> None: ...
+    def set_results_at(self, indexes: Sequence[int], results: list[object], /) -> None: ...
 
 @final
 class CallCollector:

@@ -10,7 +10,7 @@ changes their fields. So each change is atomic.
 A batch is safe to retry, because it has a *ticket* (a caller id and a number; see group/system/caller_table.py) or idempotency
 keys. Its *expiry* is the time after which no copy of it has an effect, in *steady time*, the group's replicated monotonic clock.
 In a *mixed* batch, the calls have different timeouts. A *form* decodes the result of a call. All that is unusual, such as a
-retry, goes to the *general path* in node/calls/execute.py.
+retry, goes to the *general path*, the loop in retry.py.
 """
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
@@ -26,10 +26,10 @@ from paxos.machine._calls cimport EncodedCall
 from threading import current_thread, main_thread
 from time import sleep
 
-from paxos.errors import PaxosError, Refused
+from paxos.errors import PaxosError
 from paxos.machine.calls import Command as _Command
 from paxos.group.system import answers
-from paxos.group.tasks.completion import ENDED, going_on, nanoseconds
+from paxos.group.tasks.completion import nanoseconds
 
 cdef object Command = _Command
 cdef object DONE = answers.AnswerCode.DONE
@@ -38,6 +38,7 @@ cdef object MOST_SECONDS = nanoseconds(float("inf")) / 1e9
 cdef object PAUSE_SECONDS = 0.0001      # a thread waits this many seconds for the next call of another thread
 
 cdef enum:
+    KEY_BYTES = 32                  # what a key adds to a record
     LONGEST_KEY_BYTES = 1024        # see group/system/key_table.py
     # A batch is limited to SHORT_BATCH_BYTES unless batches finish within SLOW_BATCH_NS. Nodes forward only whole batches, so
     # with large ones a slow link from the leader would be idle while the link to the leader is busy.
@@ -116,7 +117,7 @@ cdef class FastSender:
         """Submits the first attempt of a batch. Returns False, and does nothing, if the batch needs the general path."""
         if batch.timeout < 0 or not self.takes(batch.size, batch.shortest * 1e9):
             return False
-        if batch.shortest < batch.timeout and not self.leadership.leader_id:
+        if (batch.shortest < batch.timeout and not self.leadership.leader_id) or self.numbers.has_cancelled(""):
             return False
         cdef int64_t now = self.now(), length = <int64_t>(batch.timeout * 1e9)
         cdef Times times = self.times_at(now)
@@ -125,30 +126,33 @@ cdef class FastSender:
         cdef _Attempt attempt = _Attempt.__new__(_Attempt)
         attempt.batch, attempt.proposed_at, attempt.until = batch, now, now + length
         attempt.lifetime_start = times.lifetime_start
-        if batch.requests is None:
+        if batch.keys is None:
             attempt.expiry = attempt.lifetime_start + min(length + self.margin, self.longest)
             attempt.ticket = self.numbers.next_ticket(None)
             if attempt.ticket is None:
                 return False
         else:
             attempt.expiry = min(attempt.lifetime_start + length + self.margin, times.key_expiry)
+            attempt.ticket = Ticket.__new__(Ticket)
         batch.sent_at = now / 1e9
         try:
-            if batch.shortest < batch.timeout:
-                self.watch(batch, batch.sent_at + batch.shortest, batch.sent_at + batch.timeout)
-            if not self.hand_over(attempt):
-                if attempt.ticket is not None:
-                    self.numbers.close(attempt.ticket)
+            if self.numbers.hold(attempt.ticket, batch.completions, "") or not self.hand_over(attempt):
+                self.numbers.close(attempt.ticket)
                 return False
         except Exception as error:
             attempt.set_exception(self.proposals.counted(error) if isinstance(error, PaxosError) else error)
+        except BaseException:       # Ctrl-C. No answer may come, and later writes must not wait for one
+            self.numbers.close(attempt.ticket)
+            raise
+        if batch.shortest < batch.timeout:
+            self.watcher.watch(batch, batch.sent_at + batch.shortest, batch.sent_at + batch.timeout)
         return True
 
     cdef bint hand_over(self, _Attempt attempt) except -1:
         cdef Together batch = attempt.batch
         cdef Ticket ticket = attempt.ticket
-        if ticket is None:
-            chunk = self.keyed_chunk(batch, attempt.lifetime_start, attempt.expiry)
+        if ticket.series is None:
+            chunk = self.keyed_chunk(batch.machine, attempt.lifetime_start, attempt.expiry, 0, batch.keys, batch.values)
         else:
             chunk = _chunk(batch.values, <uint32_t>batch.machine, ticket.series.id, ticket.number, ticket.series.watermark,
                            <uint64_t>attempt.expiry)
@@ -173,24 +177,24 @@ cdef class ClientBatch:
     """See the stub _batches.pyi."""
 
     cdef readonly FastSender sender
-    cdef readonly object reply, machine, expiry
-    cdef readonly list values
+    cdef readonly object reply, machine, user, expiry
+    cdef readonly list values, keys
     cdef readonly tuple name
     cdef readonly double timeout, more
     cdef readonly bint has_begun
     cdef readonly int64_t arrived_at, lifetime_start, key_expiry
 
-    def __init__(self, FastSender sender not None, reply, list values not None, machine, tuple name not None, expiry,
+    def __init__(self, FastSender sender not None, reply, list values not None, list keys, machine, tuple name, user, expiry,
                  double timeout, double more, bint has_begun):
-        self.sender, self.reply, self.values, self.machine, self.name = sender, reply, values, machine, name
-        self.expiry, self.timeout, self.more, self.has_begun = expiry, timeout, more, has_begun
+        self.sender, self.reply, self.values, self.keys, self.machine, self.name = sender, reply, values, keys, machine, name
+        self.user, self.expiry, self.timeout, self.more, self.has_begun = user, expiry, timeout, more, has_begun
         self.arrived_at = sender.now()
 
     def attempt(self, int64_t furthest_ns):
         cdef FastSender sender = self.sender
         cdef Times times = sender.times_at(self.arrived_at)
         cdef double seconds = self.timeout + (self.more if sender.leadership.leader_id else 0)
-        cdef Py_ssize_t size = 0
+        cdef Py_ssize_t size = 0 if self.keys is None else KEY_BYTES * len(self.keys)
         for value in self.values:
             size += 4 + len(<bytes?>value)
         cdef bint has_usual_expiry = times.lifetime_start and 0 <= self.expiry <= times.lifetime_start + furthest_ns
@@ -200,11 +204,14 @@ cdef class ClientBatch:
         if self.machine not in sender.owners or not sender.takes(size, seconds * 1e9):
             return False            # the calls need `validate`, or must wait in the queue
         self.lifetime_start, self.key_expiry = times.lifetime_start, times.key_expiry
-        caller, number, watermark = self.name
-        chunk = _chunk(self.values, self.machine, caller, number, watermark, self.expiry)
         called = sender.proposals.meter.call_begins(self.arrived_at)
         try:
             sender.proposals.check_commands(self.values, self.machine)
+            if self.keys is None:
+                caller, number, watermark = self.name
+                chunk = _chunk(self.values, self.machine, caller, number, watermark, self.expiry)
+            else:
+                chunk = sender.keyed_chunk(self.machine, self.lifetime_start, self.expiry, self.user, self.keys, self.values)
             return sender.propose(self, chunk, len(self.values), self.arrived_at + <int64_t>(seconds * 1e9), called)
         except PaxosError:
             return False            # nothing was proposed. The general path finds the bad value, or the calls that must pass
@@ -231,11 +238,12 @@ cdef class _Attempt:
     """The first attempt of a batch, and the completion of its proposal."""
 
     cdef Together batch
-    cdef Ticket ticket              # None: the calls have keys
+    cdef Ticket ticket
     cdef int64_t proposed_at, until, lifetime_start, expiry
     cdef readonly int64_t gathered  # ns that the first call has waited for other calls
 
     cdef object resumed(self):
+        self.batch.has_left = True
         return self.batch.sender.resume(self.batch, self.ticket, self.lifetime_start, self.expiry, self.proposed_at)
 
     def done(self):
@@ -254,19 +262,11 @@ cdef class _Attempt:
         if self.batch.size > SHORT_BATCH_BYTES // 2:
             slow = <int64_t>sender.now() - self.proposed_at > SLOW_BATCH_NS
             sender.best_bytes = min(sender.most_bytes, <Py_ssize_t>SHORT_BATCH_BYTES) if slow else sender.most_bytes
-        if self.ticket is not None:
-            sender.numbers.close(self.ticket)
+        sender.numbers.close(self.ticket)
         self.batch.set_result(results)
 
     def set_exception(self, error, /):
-        cdef Together batch = self.batch
-        cdef int64_t now = batch.sender.now()
-        if batch.shortest < batch.timeout and isinstance(error, Refused) and now < self.until:
-            if self.ticket is not None:
-                batch.sender.numbers.close(self.ticket)
-            batch.send_separately((now - self.proposed_at) / 1e9)
-        else:
-            self.resumed().set_exception(error)
+        self.resumed().set_exception(error)
 
 
 @cython.final
@@ -275,68 +275,46 @@ cdef class Together:
 
     cdef CallCollector collector
     cdef FastSender sender
-    cdef readonly list values, completions, forms, requests
-    cdef list timeouts
-    cdef readonly double timeout    # the longest of `timeouts`
+    cdef readonly list values, completions, keys
+    cdef list forms, timeouts
+    cdef double timeout             # the longest of `timeouts`
     cdef double shortest, sent_at   # in seconds
     cdef readonly Py_ssize_t machine
     cdef Py_ssize_t size            # bytes that the calls occupy in a chunk
     cdef object opened              # time of the first call; None: it has not waited for others
     cdef Py_ssize_t most_calls
     cdef bint of_threads
-    cdef public bint is_sent
+    cdef bint has_left              # whether the general path has taken over from the first attempt
 
     @property
     def deadlines(self):
         return [self.sent_at + timeout for timeout in self.timeouts]
 
     cdef int send(self) except -1:
-        if not self.done() and not self.sender.attempt(self):
-            if self.shortest < self.timeout:
-                return self.send_separately(0)
+        if not self.sender.attempt(self):
             self.sent_at = self.sender.now() / 1e9
             self.sender.send(self)
         return 0
 
-    cdef int send_separately(self, double seconds_gone) except -1:
-        """Collects the calls of a mixed batch that was not executed again, by timeout. So a call can still be refused."""
-        completions, self.completions, collectors = self.completions, [], {}
-        for at, timeout in enumerate(self.timeouts):
-            request = None if self.requests is None else self.requests[at]
-            collectors.setdefault(timeout, CallCollector(False)).add_checked(
-                self.sender, completions[at], self.values[at], self.forms[at], request, timeout - seconds_gone, self.machine)
-        for collector in collectors.values():
-            collector.send()
-        return 0
-
-    def move_out(self, list indexes not None):
-        cdef Together part = Together.__new__(Together)
-        part.collector, part.sender, part.machine, part.sent_at = self.collector, self.sender, self.machine, self.sent_at
-        part.values, part.forms = [self.values[at] for at in indexes], [self.forms[at] for at in indexes]
-        part.requests = None if self.requests is None else [self.requests[at] for at in indexes]
-        part.timeouts = [self.timeouts[at] for at in indexes]
-        part.shortest, part.timeout = min(part.timeouts), max(part.timeouts)
-        part.completions = [going_on(self.completions[at]) for at in indexes]
-        for at in indexes:
-            self.completions[at] = ENDED
-        return part
-
-    cpdef bint done(self) except -1:
-        if self.is_sent:
-            return False
+    def done(self):
+        if self.has_left:
+            return True
         for completion in self.completions:
             if not completion.done():
                 return False
         return True
 
     cpdef set_result(self, list results):
+        self.answer(self.completions, self.forms, results)
+
+    def set_results_at(self, indexes, list results not None, /):
+        self.answer([self.completions[at] for at in indexes], [self.forms[at] for at in indexes], results)
+
+    cdef answer(self, list completions, list forms, list results):
         self.collector.alone = len(results) == 1
         if self.of_threads:
             self.collector.expected += len(results)
-        deliver(self.completions, self.forms, results, self.sender.proposals.gather)
-
-    def set_exception(self, error, /):
-        self.sender.fail(self, error)
+        deliver(completions, forms, results, self.sender.proposals.gather)
 
 
 @cython.final
@@ -402,12 +380,12 @@ cdef class CallCollector:
             batch.forms.append(form)
             batch.timeouts.append(timeout)
             if request is not None:
-                batch.requests.append(request)
+                batch.keys.append(request)
             batch.values.append(value)
         except MemoryError:         # or a later call would get the result of another one
             del batch.completions[count:], batch.forms[count:], batch.timeouts[count:]
             if request is not None:
-                del batch.requests[count:]
+                del batch.keys[count:]
             raise
         batch.shortest, batch.timeout = min(batch.shortest, timeout), max(batch.timeout, timeout)
         batch.size += size
@@ -422,7 +400,7 @@ cdef class CallCollector:
         batch.collector, batch.sender, batch.timeout, batch.machine = self, sender, timeout, machine
         batch.values, batch.completions, batch.forms = [value], [completion], [form]
         batch.timeouts, batch.shortest = [timeout], timeout
-        batch.requests, batch.size = None if request is None else [request], 4 + len(value) + sender.each
+        batch.keys, batch.size = None if request is None else [request], 4 + len(value) + sender.each
         queue = sender.proposals.queue
         batch.most_calls = min(sender.most_values, sender.proposals.batch_calls if queue is None else <Py_ssize_t>queue.batch_calls)
         if type(completion) is not TaskFuture and not hasattr(completion, "get_loop"):

@@ -12,16 +12,29 @@ cdef class Series:
 
 @cython.final
 cdef class Ticket:
-    cdef Series series
+    cdef Series series              # None: the calls have keys
     cdef uint64_t number
+    cdef list completions
+    cdef str scope
+    cdef list turns                 # of the writes that wait for this batch and all cancelled ones before it. None: not cancelled
 
 
 @cython.final
 cdef class Numbers:
     cdef Series series
+    cdef dict held                  # an ordered set of the tickets whose calls may be executed
+    cdef dict cancelled             # by scope: those of them that have a cancelled call, in a list
+    cdef object cancellations       # the count of the process at the last search for cancelled calls
+    cdef double used_at, clock_offset
 
     cdef Ticket next_ticket(self, bytes new_id)
+    cpdef retire_if_copied(self, double wall, double steady)
+    cpdef bint hold(self, Ticket ticket, list completions, str scope) except -1
+    cpdef bint has_cancelled(self, str scope) except -1
     cpdef close(self, Ticket ticket)
+    cdef int mark(self, Ticket ticket) except -1
+    cdef int unmark(self, Ticket ticket) except -1
 
 
+cpdef bint has_cancelled(list completions) except -1
 cpdef deliver(list completions, list forms, list results, gather)

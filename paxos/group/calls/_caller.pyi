@@ -1,4 +1,4 @@
-"""Numbers the batches of ``execute``, and delivers their results. Nodes and clients both use this module."""
+"""Numbers and orders the batches of ``execute``, and delivers their results. Nodes and clients both use this module."""
 
 from collections.abc import Callable
 from typing import Any, final
@@ -16,7 +16,7 @@ class Series:
 
 @final
 class Ticket:
-    """The name of a batch, which all its attempts share."""
+    """The name of a batch, which all its attempts share. A batch with keys needs no name, and makes its ticket itself."""
 
 @final
 class Numbers:
@@ -29,9 +29,20 @@ class Numbers:
         """
     def name(self, ticket: Ticket) -> tuple[bytes, int, int]:
         """Returns the id of the caller, the number and the watermark for the next attempt of an open batch."""
+    def retire(self) -> None:
+        """Gives the next batch a new id. Otherwise the copies of a process would use the same names (rule 98)."""
+    def retire_if_copied(self, wall: float, steady: float) -> None:
+        """Call this before ``open``, with the wall clock and a monotonic one. Retires the id after a long pause, or a step."""
+    def hold(self, ticket: Ticket, completions: list[Completion], scope: str) -> bool:
+        """Notes which calls a batch may execute in the group ``scope``. Returns whether one of them is cancelled."""
+    def has_cancelled(self, scope: str) -> bool:
+        """Returns whether a batch that is held has a cancelled call. New writes to that group must then wait (rule 97)."""
+    def after_cancelled(self, scope: str, turn: Completion) -> None:
+        """Completes ``turn`` when the batches that ``has_cancelled`` has found so far are closed, or have no such call."""
     def close(self, ticket: Ticket) -> None:
         """Call this when a batch makes no more attempts. The group may then drop its results."""
 
+def has_cancelled(completions: list[Completion]) -> bool: ...
 def deliver(
     completions: list[Completion], forms: list[_Form], results: list[object], gather: Callable[[bool], object] | None
 ) -> None:

@@ -1,19 +1,26 @@
 # cython: language_level=3
-"""Numbers the batches of ``execute``, and delivers their results. Nodes and clients both use this module.
+"""Numbers and orders the batches of ``execute``, and delivers their results. Nodes and clients both use this module.
 
 The numbers let the group detect a retry; see group/system/caller_table.py. A `Ticket` is the number of one batch. It is closed
 when the batch will not be sent again. The *watermark* of a caller is its lowest number that is not closed.
+
+Threads share these objects. No Python code runs while a method changes their fields, so each change is atomic.
 """
 cimport cython
 from cpython.list cimport PyList_GET_ITEM
+from libc.math cimport fabs
 from libc.stdint cimport uint64_t
 from paxos.native.engine._prefetch cimport prefetch
-from paxos.native.engine._wakeups cimport Wakeups, complete, complete_in_row
+from paxos.native.engine._wakeups cimport TaskFuture, Wakeups, complete, complete_in_row
 
 from paxos.alarm import ends_process
 from paxos.group.system import caller_table as callers
 from paxos.group.tasks.completion import complete_raised
+from paxos.native.engine import _wakeups
 
+cdef list cancellations = _wakeups.cancellations
+cdef double IDLE_SECONDS = 10       # with less, a client that writes seldom would fill the group's table of callers
+cdef double CLOCK_STEP_SECONDS = 0.1
 cdef uint64_t WINDOW_BATCHES = callers.WINDOW_BATCHES
 
 
@@ -23,7 +30,6 @@ cdef class Series:
 
 
 @cython.final
-@cython.no_gc
 cdef class Ticket:
     """See the stub _caller.pyi."""
 
@@ -31,6 +37,9 @@ cdef class Ticket:
 @cython.final
 cdef class Numbers:
     """See the stub _caller.pyi."""
+
+    def __cinit__(self):
+        self.held, self.cancelled = {}, {}
 
     cdef Ticket next_ticket(self, bytes new_id):
         """Returns the ticket for the next batch. Returns None if a new caller id is needed, but `new_id` is None."""
@@ -52,15 +61,82 @@ cdef class Numbers:
     def name(self, Ticket ticket not None):
         return ticket.series.id, ticket.number, ticket.series.watermark
 
+    def retire(self):
+        self.series = None
+
+    cpdef retire_if_copied(self, double wall, double steady):
+        if wall - self.used_at >= IDLE_SECONDS or fabs(wall - steady - self.clock_offset) >= CLOCK_STEP_SECONDS:
+            self.series = None
+        self.used_at, self.clock_offset = wall, wall - steady
+
+    cpdef bint hold(self, Ticket ticket, list completions, str scope) except -1:
+        (<Ticket?>ticket).completions, ticket.scope = completions, scope
+        self.held[ticket] = None
+        if has_cancelled(completions):
+            self.mark(ticket)
+            return True
+        self.unmark(ticket)
+        return False
+
+    cpdef bint has_cancelled(self, str scope) except -1:
+        cdef Ticket ticket
+        count = cancellations[0]
+        if count is not self.cancellations:
+            for ticket in list(self.held):
+                if ticket.turns is None and has_cancelled(ticket.completions):
+                    self.mark(ticket)
+            self.cancellations = count      # last, so that no other thread relies on a search that is half done
+        return len(self.cancelled) > 0 and scope in self.cancelled
+
+    def after_cancelled(self, str scope, turn):
+        if (tickets := self.cancelled.get(scope)) is None:
+            turn.set_result(None)
+        else:
+            (<Ticket>tickets[len(tickets) - 1]).turns.append(turn)
+
+    cdef int mark(self, Ticket ticket) except -1:
+        if ticket.turns is None and ticket in self.held:    # another thread may have closed it
+            ticket.turns = []
+            self.cancelled.setdefault(ticket.scope, []).append(ticket)
+        return 0
+
+    cdef int unmark(self, Ticket ticket) except -1:
+        """The writes that have waited for this batch go on, or wait for the cancelled batch before it."""
+        if ticket.turns is None:
+            return 0
+        cdef list turns = ticket.turns, tickets = self.cancelled[ticket.scope]
+        cdef Py_ssize_t at = tickets.index(ticket)
+        ticket.turns = None
+        del tickets[at]
+        if at:
+            (<Ticket>tickets[at - 1]).turns.extend(turns)
+            return 0
+        if not tickets:
+            del self.cancelled[ticket.scope]
+        for turn in turns:
+            turn.set_result(None)
+        return 0
+
     cpdef close(self, Ticket ticket):
         cdef Series series = (<Ticket?>ticket).series
-        if ticket.number > series.watermark:
+        self.held.pop(ticket, None)
+        if series is None:
+            pass
+        elif ticket.number > series.watermark:
             series.closed.add(ticket.number)
         elif ticket.number == series.watermark:
             series.watermark += 1
             while series.closed and series.watermark in series.closed:
                 series.closed.remove(series.watermark)
                 series.watermark += 1
+        self.unmark(ticket)
+
+
+cpdef bint has_cancelled(list completions) except -1:
+    for completion in completions:
+        if (<TaskFuture>completion).state if type(completion) is TaskFuture else completion.done():
+            return True
+    return False
 
 
 cpdef deliver(list completions, list forms, list results, gather):

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from paxos.errors import OutcomeUnknown, Overloaded, PaxosError
 from paxos.group.tasks.completion import complete_with
+from paxos.native.engine._wakeups import note_cancellation
 
 #: Seconds between two looks at the batches. A timer for each batch would cost more than a small batch saves.
 POLL_SECONDS: Final = 0.02
@@ -75,6 +76,7 @@ class Deadlines:
                 for completion, deadline in zip(batch.completions, batch.deadlines, strict=False):
                     if first <= deadline <= now and deadline < last:
                         complete_with(completion, error())
+                        note_cancellation()  # the batch goes on without this call, so later writes wait for it
                 first = min([deadline for deadline in batch.deadlines if deadline > now], default=last)
             if not batch.done():
                 self.watch(batch, first, last, error)

@@ -162,7 +162,7 @@ class Proposals(Callers):
         )
         #: The open batch of ``execute``, and the numbers of all batches; see :mod:`paxos.node.calls.execute`.
         self.collector, self.numbers = CallCollector(shared=not FREE_THREADED), Numbers()
-        #: The open batch of calls with keys; see :mod:`paxos.node.calls.keyed`.
+        #: The open batch of calls with keys.
         self.keyed = CallCollector(shared=not FREE_THREADED)
         self.machine = next(iter(machines))  # the state machine whose values may take the fast path
         self.submit_one = engine.submit_one

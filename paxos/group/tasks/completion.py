@@ -67,7 +67,7 @@ class _Nobody:
 
 
 class _Ended(_Nobody):
-    """Stands for a call that has left its batch."""
+    """Stands for a call that has ended."""
 
     def done(self) -> bool:
         return True
@@ -75,11 +75,6 @@ class _Ended(_Nobody):
 
 NOBODY: Final = _Nobody()
 ENDED: Final = _Ended()
-
-
-def going_on(completion: Completion) -> Completion:
-    """Returns the completion for a call that must go on, even if its owner has cancelled it."""
-    return NOBODY if completion.done() else completion
 
 
 class Uncancellable:

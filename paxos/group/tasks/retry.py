@@ -19,18 +19,11 @@ class Retry:
 
     __slots__ = ("_pause", "doubt", "until")
 
-    def __init__(self, until: float) -> None:
+    def __init__(self, until: float, doubt: bool = False) -> None:
         self.until = until
         #: Whether a failed attempt may have been executed.
-        self.doubt = False
+        self.doubt = doubt
         self._pause = FIRST_PAUSE_SECONDS
-
-    def end_at(self, until: float) -> None:
-        self.until = until
-
-    def inherit_doubt(self, earlier: Retry) -> None:
-        """Call this if an attempt of an ``earlier`` write may still execute the calls of this one."""
-        self.doubt |= earlier.doubt
 
     def after(self, error: BaseException, now: float, *, final: bool = False) -> float:
         """Returns the seconds until the next attempt, or raises the caller's error. ``final``: no attempt can succeed."""

@@ -27,10 +27,12 @@ def judged[E: BaseException](error: E, verdict: Verdict) -> E:
     return error
 
 
-def verdict_of(error: BaseException) -> Verdict:
-    """Returns the verdict that :func:`judged` has given to an error, or else that of its class."""
+def verdict_of(error: BaseException, default: Verdict | None = None) -> Verdict:
+    """Returns the verdict that :func:`judged` has given to an error, or else ``default``, or else that of its class."""
     if isinstance(verdict := vars(error).get("_verdict"), Verdict):
         return verdict
+    if default is not None:
+        return default
     if isinstance(error, NotAvailable | NodeClosed | DiskFull):
         return Verdict.ELSEWHERE
     return Verdict.UNKNOWN if isinstance(error, OutcomeUnknown) else Verdict.FINAL

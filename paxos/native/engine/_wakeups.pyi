@@ -3,6 +3,12 @@ from collections.abc import Callable
 from contextvars import Context
 from typing import Any, Self, final
 
+#: Its only item changes whenever a call in this process is cancelled. So nobody needs to poll the calls in flight.
+cancellations: list[int]
+
+def note_cancellation() -> None:
+    """Call this after a completion has become done, although its call may go on."""
+
 @final
 class TaskFuture:
     """A completion that only its own coroutine awaits. It is also its own iterator, and costs a third of an ``asyncio.Future``.

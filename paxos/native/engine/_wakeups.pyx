@@ -35,6 +35,12 @@ cdef enum:
 cdef object SUCCEEDED = Future(loop=SimpleNamespace(get_debug=bool))
 SUCCEEDED.set_result(None)
 
+cancellations = [0]
+
+
+def note_cancellation():
+    cancellations[0] += 1
+
 
 # Objects from the free list do not trigger the garbage collector, which would otherwise run during each burst of calls.
 @cython.final
@@ -79,6 +85,7 @@ cdef class TaskFuture:
     def cancel(self, msg=None):
         if self.state != PENDING:
             return False
+        note_cancellation()
         self.end(CANCELLED, msg)
         return True
 

@@ -27,7 +27,7 @@ from paxos.group.tasks.subscriptions import ENDED, NextChange
 from paxos.machine._calls import Query, encoded_by_method
 from paxos.machine.calls import Command, method_for, required_key, value_bytes
 from paxos.native.engine._receiver import raw_size
-from paxos.node.calls import execute, keyed
+from paxos.node.calls import execute
 from paxos.node.cluster.lookups import Absent, Reference
 from paxos.node.node_runtime import NodeRuntime
 
@@ -182,10 +182,7 @@ class LocalGroup:
     ) -> None:
         into = group.proposals.choice.of((value,), machine)
         data, form = _encoded(group, value, into)
-        if key is None:
-            execute.execute(self._runtime, group, done, data, form, timeout, into)
-        else:
-            keyed.execute(self._runtime, group, done, data, form, key, timeout, into)
+        execute.execute(self._runtime, group, done, data, form, key, timeout, into)
 
     def execute_many(self, done: Completion, values: Sequence[_Value], timeout: float, machine: int | None) -> None:
         values = list(values)  # the checks would use up an iterator
@@ -200,7 +197,7 @@ class LocalGroup:
         checked = required_key(key)
 
         def begin(group: GroupRuntime, done: Completion, left: float) -> None:
-            keyed.abandon(self._runtime, group, done, checked, left)
+            execute.abandon(self._runtime, group, done, checked, left)
 
         self._call(done, timeout, begin)
 

@@ -1,83 +1,87 @@
-"""The steps of each attempt of a write at a client. :mod:`paxos.remote.client.write_attempts` has the retries."""
+"""The steps of each attempt of a write at a client. :mod:`paxos.remote.client.writes` explains them.
 
-from collections.abc import Collection
+Times are seconds on the clock of the link's loop. ``moves`` is the cluster of a write, as the client's count of moves to restored
+clusters. It is None until the write has its first expiry.
+"""
+
+from collections.abc import Callable
 from typing import Any, Final
 
 from typing_extensions import disjoint_base
 
+from paxos.errors import OutcomeUnknown
+from paxos.group.calls._caller import Ticket
 from paxos.group.tasks.completion import Completion
-from paxos.group.tasks.retry import Retry
-from paxos.group.tasks.runner import Future
+from paxos.remote.client._collector import CallList
 from paxos.remote.client.link import Arg, Call, ClientLink, ReportedLimits, TargetGroup
 from paxos.remote.rpc.replies import Limits
 
 __test__: dict[str, str]
 
+#: The first attempt times out after this many seconds without progress, so a hung node leaves time to try the others.
 FIRST_ATTEMPT_SECONDS: Final[float]
 
-@disjoint_base
-class AttemptState:
-    """The shared state of a write's attempts. ``until`` and each ``now`` are seconds on the clock of the link's loop.
+def bad_reply(why: str) -> OutcomeUnknown: ...
+def usable_limits(
+    link: ClientLink, group: TargetGroup, has_keys: bool, moves: int | None, now: float
+) -> ReportedLimits | None:
+    """Returns the cached limits if the client is connected to their cluster. Keys need them younger than half a lifetime."""
 
-    ``until`` is the deadline of the write. The other arguments set the fields with the same names.
+def note_limits(link: ClientLink, group: TargetGroup, reply: object, begun: float, moves: int | None) -> ReportedLimits:
+    """Caches the limits at the head of a reply in ``group``, and returns them. Raises OutcomeUnknown at bad bytes."""
+
+def expiry_for(reported: ReportedLimits, has_keys: bool, until: float, now: float) -> int:
+    """Returns a time a little after the deadline ``until``, on the group's clock."""
+
+def batch_limits(limits: Limits, has_keys: bool, waiting: int) -> tuple[int, int]:
+    """Returns the most bytes and values of one batch, if so many calls are ``waiting``."""
+
+def open_ticket(link: ClientLink, has_keys: bool) -> Ticket: ...
+def batch_call(
+    completion: Completion, group: TargetGroup, args: tuple[Arg, ...], ticket: Ticket | None, keys: list[bytes] | None,
+    values: list[bytes], expiry: int, moves: int | None, timeout: float, left: float, is_mixed: bool, has_begun: bool,
+) -> Call:  # fmt: skip
+    """Returns the call of an attempt. ``args`` name the state machine and the classes.
+
+    Progress extends the ``timeout``, up to the seconds that are ``left``. ``has_begun``: load must not refuse the batch.
+    """
+
+@disjoint_base
+class FirstWrite:
+    """The first attempt of a batch of ``execute``, and its completion. More calls may join ``calls`` before it is sent.
+
+    It handles only success. A subclass has ``start()``, which makes all attempts of a batch that needs more than the usual
+    work, and ``resume()``, which returns the completion for any other outcome. Both run in the loop of the link.
     """
 
     link: Final[ClientLink]
-    group: Final[TargetGroup]
-    retry: Final[Retry]
-    moves: int | None
-    """The cluster of the write, as the client's count of moves to restored clusters. None: the first expiry will set it."""
-    expiry: int | None
-    """None: no attempt can have an effect, and the next one needs an expiry."""
-    mixed: bool
-    """Whether the calls have different deadlines, and no attempt is in doubt. Each refusal is then raised at once."""
-    _keyed: Final[bool]
-    """Whether the calls have idempotency keys. The write must then expire within the time for which the group keeps a key."""
-    _is_rest: Final[bool]
-    """Whether the write continues a batch that was split, and whose first part was executed."""
-    _cut_short: Final[bool]
-    """Whether the last attempt had to end by the deadline of one of its calls, before the deadline of the whole write."""
-    _begun: Final[float]
-    """The time at which the last attempt began."""
-    _renewed: bool
-    """Whether the write may no longer exchange its expiry for a new one. ``choose_expiry`` then ignores cached limits."""
-    _length: float
-    """The timeout of an attempt in seconds, unless the deadline comes first. Progress at the node extends it."""
-    _made: Future[list[Any]] | None
-    """The outcome of an adopted attempt, until ``send`` handles it."""
+    calls: Final[CallList]
+    owner: Final[type | None]
+    args: Final[tuple[Arg, ...]]
+    moves: Final[int | None]
+    expiry: Final[int | None]
+    ticket: Final[Ticket | None]
+    begun: Final[float]
 
     def __init__(
-        self,
-        link: ClientLink,
-        group: TargetGroup,
-        until: float,
-        keyed: bool,
-        moves: int | None = None,
-        is_rest: bool = False,
-    ) -> None: ...
-    def span(self, deadlines: Collection[float]) -> None:
-        """Sets the deadlines of the calls that share this write. Call this before the first attempt."""
+        self, link: ClientLink, completion: Completion, group: TargetGroup, value: bytes, key: bytes | None,
+        form: Callable[[Any], object] | None, owner: type | None, timeout: float, machine: Arg, moves: int | None = None,
+    ) -> None: ...  # fmt: skip
+    def call(self, completion: Completion) -> Call | None:
+        """Returns the call of the attempt, on any thread. None: the batch needs more than the usual work."""
 
-    def _is_current(self, reported: ReportedLimits, now: float) -> bool:
-        """Returns whether cached limits are usable.
+    def send(self) -> None:
+        """Gives the batch to the link, at once after its first call has begun."""
 
-        The client must be connected, and still in their cluster. With keys, they must be younger than half a key's lifetime.
-        """
-
-    def _set_expiry(self, reported: ReportedLimits, now: float) -> Limits:
-        """Sets ``expiry`` to a little after the deadline, on the group's clock. Ties the write to the cluster of the limits."""
-
-    def call(self, reply: Completion, name: str, args: tuple[Arg, ...], changes: bool, now: float) -> Call:
-        """Returns the call of an attempt that begins now."""
-
-    def _note_limits(self, reply: list[Any]) -> ReportedLimits:
-        """Caches the limits at the head of a reply in ``group``, and returns them. Raises OutcomeUnknown at bad bytes."""
-
-    def name(self) -> bytes:
-        """Returns the name of a batch without keys: the client's id and a number. The batch then needs ``close``.
-
-        The name also has the present watermark, which is the lowest number that the client may still retry.
-        """
+    def send_collected(self) -> None:
+        """Like ``send``, at a later time."""
 
     def close(self) -> None:
-        """Call this when no more attempts follow. The group may then drop the results."""
+        """Call this if the call of the attempt is not sent."""
+
+    def ends_with(self, reply: object) -> bool:
+        """If the reply has all results, gives them to the callers and returns True."""
+
+    def done(self) -> bool: ...
+    def set_result(self, reply: object, /) -> None: ...
+    def set_exception(self, error: BaseException, /) -> None: ...

@@ -1,90 +1,175 @@
 # cython: language_level=3, binding=False
-"""The steps of each attempt of a write at a client. :mod:`paxos.remote.client.write_attempts` explains them, and retries.
-
-``reported`` has the group's time and limits from the last reply. A write gets its *expiry* from them: the group's steady time
-after which it must not run. A *ticket* numbers a write without a key, so that the group detects a repeat. ``moves`` counts the
-client's moves to a restored cluster. A *mixed* batch has calls with different deadlines.
-"""
+"""The steps of each attempt of a write at a client, and its usual first attempt. See the stub _attempts.pyi."""
 from libc.stdint cimport int64_t
-from paxos.group.calls._caller cimport Numbers
+from paxos.group.calls._caller cimport Numbers, Ticket
+from paxos.remote.client._collector cimport CallList
 
 import os
 import struct
+from time import monotonic, time
 
 from paxos.errors import OutcomeUnknown, error_repr
+from paxos.group.calls.deadlines import batch_length
 from paxos.group.system import caller_table
-from paxos.group.tasks.retry import Retry
-from paxos.remote.client.link import Call, ReportedLimits
-from paxos.remote.rpc.replies import NAME, Limits
+from paxos.group.tasks.verdict import Verdict, judged
+from paxos.remote.client._lone_calls import seconds_of
+from paxos.remote.client.link import Call, ReportedLimits, class_argument
 from paxos.remote.rpc import rpcs
+from paxos.remote.rpc._packing import size_if_bytes
+from paxos.remote.rpc.replies import BEGUN, LIMITS, NAME, Limits
 
-# The first attempt times out after this many seconds without progress, so a hung node leaves time to try the others. After an
-# attempt that has taken long, the next attempt gets twice as much time.
 FIRST_ATTEMPT_SECONDS = 2.0
 
 cdef int64_t MARGIN_NS = caller_table.MARGIN_NS, MAX_EXPIRY_NS = caller_table.MAX_EXPIRY_NS
-cdef object pack_name = NAME.pack, read_limits = Limits.of
+cdef Py_ssize_t KEY_BYTES = 36      # what a key adds to a batch in the log
+cdef object pack_name = NAME.pack, unpack_limits = LIMITS.unpack
 
 
-cdef class AttemptState:
+def bad_reply(why):
+    return judged(OutcomeUnknown(f"{rpcs.BAD_REPLY}: {why}"), Verdict.FINAL)
+
+
+cpdef usable_limits(link, group, bint has_keys, moves, double now):
+    reported = group.reported
+    # Without a connection, ask for new limits: the next node may be in a restored cluster, where an unsent write can run.
+    if reported is None or not link.reaches(group):
+        return None
+    if reported.moves != link.cluster_identity.moves or moves not in (None, reported.moves):
+        return None
+    if has_keys and 2e9 * (now - <double>reported.at) >= reported.limits.key_expiry - reported.limits.now:
+        return None
+    return reported
+
+
+cpdef note_limits(link, group, reply, double begun, moves):
+    try:
+        limits = Limits(*unpack_limits(reply[0] if type(reply) is list else None))
+    except (struct.error, TypeError, LookupError) as error:
+        raise bad_reply(error_repr(error)) from None
+    if not limits.values or not limits.advised_values:
+        raise bad_reply("its limits allow no value")
+    reported = ReportedLimits(limits, begun, link.cluster_identity.moves if moves is None else moves)
+    group.reported = reported
+    return reported
+
+
+cpdef expiry_for(reported, bint has_keys, double until, double now):
+    cdef double left = max(until - now, 0), gone = now - <double>reported.at
+    limits = reported.limits
+    expiry = limits.now + (<int64_t>(gone * 1e9) + min(<int64_t>(left * 1e9) + MARGIN_NS, MAX_EXPIRY_NS))
+    return min(expiry, limits.key_expiry) if has_keys else expiry       # so a later abandon() expires later
+
+
+cpdef tuple batch_limits(limits, bint has_keys, Py_ssize_t waiting):
+    cdef Py_ssize_t size = limits.size, count = min(limits.values, batch_length(limits.advised_values, waiting))
+    if has_keys:                    # the keys may take up to half of the batch
+        count = max(min(count, size // 2 // KEY_BYTES), 1)
+        size -= count * KEY_BYTES
+    return size, count
+
+
+cpdef Ticket open_ticket(link, bint has_keys):
+    if has_keys:
+        return Ticket.__new__(Ticket)
+    cdef Numbers numbers = <Numbers?>link.numbers
+    random_bytes = getattr(link.loop, "random_bytes", None)
+    if random_bytes is None:
+        numbers.retire_if_copied(time(), monotonic())
+    else:                           # a simulated loop has its own time, and derives its bytes from the seed
+        numbers.retire_if_copied(link.loop.time(), link.loop.time())
+    return numbers.next_ticket(None) or numbers.next_ticket((random_bytes or os.urandom)(16))
+
+
+cpdef batch_call(completion, group, tuple args, Ticket ticket, keys, list values, expiry, moves, double timeout, double left,
+                 bint is_mixed, bint has_begun):
+    expiry = b"%d%b" % (expiry, BEGUN) if has_begun else expiry
+    if keys:
+        rpc, args = "KEYED", (expiry, *args, *keys, *values)
+    else:
+        name = pack_name((<Ticket?>ticket).series.id, ticket.number, ticket.series.watermark)
+        rpc, args = "BATCH", (expiry, *args, name, *values)
+    # A first attempt soon ends by itself. Until then, its answer may bring a result that is too large for a retry.
+    cdef bint is_long = timeout > FIRST_ATTEMPT_SECONDS
+    return Call(completion, group, rpc, timeout, args, True, moves, left - timeout, is_mixed, is_long)
+
+
+cdef class FirstWrite:
     """See the stub _attempts.pyi."""
 
-    def __init__(self, link, group, until, bint keyed, moves=None, bint is_rest=False):
-        self.link, self.group, self._keyed, self.moves = link, group, keyed, moves
-        self.retry, self._is_rest, self._length = Retry(until), is_rest, FIRST_ATTEMPT_SECONDS
+    cdef readonly object link, owner, moves, expiry
+    cdef readonly CallList calls
+    cdef readonly tuple args
+    cdef readonly Ticket ticket
+    cdef readonly double begun
 
-    def span(self, deadlines):
-        *self._earlier, last = sorted(set(deadlines))
-        self.retry.end_at(last)
-        self.mixed = bool(self._earlier)
+    def __init__(self, link, completion, group, value, key, form, owner, timeout, machine, moves=None):
+        self.link, self.owner, self.moves, self.args = link, owner, moves, (machine, class_argument(owner))
+        self.begun = link.loop.time()
+        self.calls = CallList(group, "" if not group.wire_name or group.bound else group.wire_name)
+        self.calls.add(completion, group, value, key, form, timeout, self.begun + seconds_of(timeout))
 
-    cpdef bint _is_current(self, reported, double now) except -1:
-        # Without a connection, ask for new limits: the next node may be in a restored cluster, where an unsent write can run.
-        moves = reported.moves
-        if not self.link.reaches(self.group) or moves != self.link.cluster_identity.moves or self.moves not in (None, moves):
-            return False
-        return not self._keyed or 2e9 * (now - <double>reported.at) < reported.limits.key_expiry - reported.limits.now
-
-    cpdef _set_expiry(self, reported, double now):
-        cdef double left = max(<double>self.retry.until - now, 0), gone = now - <double>reported.at
-        limits = reported.limits
-        expiry = limits.now + (<int64_t>(gone * 1e9) + min(<int64_t>(left * 1e9) + MARGIN_NS, MAX_EXPIRY_NS))
-        self.expiry = min(expiry, limits.key_expiry) if self._keyed else expiry     # so a later abandon() expires later
-        self.moves = reported.moves
-        return limits
-
-    cpdef call(self, reply, str name, tuple args, bint changes, double now):
-        cdef double last = self.retry.until, until = last, deadline
-        if self._earlier and self.retry.doubt:      # the node must not repeat a call whose caller has given up (rule 64)
-            for deadline in self._earlier:
-                if deadline > now:
-                    until = deadline
-                    break
-        cdef double left = max(until - now, 0), timeout = min(left, self._length)
-        self._begun, self._cut_short = now, until < last
-        # A first attempt soon ends by itself. Until then, its answer may bring a result that is too large for a retry.
-        cdef bint is_long = timeout > FIRST_ATTEMPT_SECONDS
-        return Call(reply, self.group, name, timeout, args, changes, self.moves, left - timeout, self.mixed and changes, is_long)
-
-    cpdef _note_limits(self, reply):
-        try:
-            limits = read_limits(reply[0] if type(reply) is list else None)
-        except (struct.error, TypeError, LookupError) as error:
-            raise OutcomeUnknown(f"{rpcs.BAD_REPLY}: {error_repr(error)}") from None
-        if not limits.values or not limits.advised_values:
-            raise OutcomeUnknown(f"{rpcs.BAD_REPLY}: its limits allow no value")
-        reported = ReportedLimits(limits, self._begun, self.link.cluster_identity.moves if self.moves is None else self.moves)
-        self.group.reported = reported
-        return reported
-
-    cpdef bytes name(self):
+    cpdef call(self, completion):
+        cdef CallList calls = self.calls
         cdef Numbers numbers = <Numbers?>self.link.numbers
-        if self._ticket is None:
-            # A simulated loop derives its bytes from the seed.
-            self._ticket = numbers.next_ticket(None) or numbers.next_ticket(getattr(self.link.loop, "random_bytes", os.urandom)(16))
-        return pack_name(self._ticket.series.id, self._ticket.number, self._ticket.series.watermark)
+        cdef bint has_keys = len(calls.keys) > 0
+        group = calls.group
+        cdef str scope = group.name if group.wire_name else ""
+        if calls.name or len(calls.untils) > 1 or numbers.has_cancelled(scope):
+            return None
+        if (reported := usable_limits(self.link, group, has_keys, self.moves, self.begun)) is None:
+            return None
+        if len(calls.values) > 1:
+            size, count = batch_limits(reported.limits, has_keys, len(calls.values))
+            if not calls.fits(size, count):
+                return None
+        cdef double until = calls.deadlines[0], left = max(until - self.begun, 0)
+        self.expiry, self.moves = expiry_for(reported, has_keys, until, self.begun), reported.moves
+        self.ticket = open_ticket(self.link, has_keys)
+        if numbers.hold(self.ticket, calls.completions, scope):
+            self.close()
+            return None
+        return batch_call(completion, group, self.args, self.ticket, calls.keys, calls.values, self.expiry, self.moves,
+                          min(left, <double>FIRST_ATTEMPT_SECONDS), left, False, False)
+
+    cpdef send(self):
+        try:
+            if (call := FirstWrite.call(self, self)) is not None:
+                self.link.begin(call)
+        except BaseException:
+            self.close()
+            raise
+        if call is None:
+            self.start()
+
+    def send_collected(self):
+        self.begun = self.link.loop.time()
+        FirstWrite.send(self)
 
     cpdef close(self):
-        if self._ticket is not None:
-            (<Numbers?>self.link.numbers).close(self._ticket)
-            self._ticket = None
+        if self.ticket is not None:
+            (<Numbers?>self.link.numbers).close(self.ticket)
+
+    cpdef bint ends_with(self, reply) except -1:
+        if type(reply) is not list or len(reply) != len(self.calls.values) + 1:
+            return False
+        cdef list results = reply[1:]
+        if size_if_bytes(results) < 0 and any([isinstance(each, Exception) for each in results]):
+            return False
+        try:
+            if note_limits(self.link, self.calls.group, reply, self.begun, self.moves).limits.refused:
+                return False
+        except OutcomeUnknown:
+            return False            # the retry loop will raise this error again
+        FirstWrite.close(self)
+        self.calls.set_result(results)
+        return True
+
+    def done(self):
+        return False                # even a cancelled call needs its answer, because later writes wait for it
+
+    def set_result(self, reply, /):
+        if not FirstWrite.ends_with(self, reply):
+            self.resume().set_result(reply)
+
+    def set_exception(self, error, /):
+        self.resume().set_exception(error)

@@ -1,8 +1,8 @@
 """Collects the calls of a client that share a request. :mod:`paxos.remote.client.writes` sends the requests."""
 
 import asyncio
-from collections.abc import Callable
-from typing import Any, final
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Final, final
 
 from typing_extensions import disjoint_base
 
@@ -23,22 +23,25 @@ class CallList:
 
     group: Any
     name: str
-    completions: list[Completion]
-    deadlines: list[float]
-    forms: list[Callable[[Any], object] | None]
-    handles: list[Any]
-    keys: list[bytes]
-    values: list[bytes]
-    is_sent: bool
-    """Whether an attempt is in flight. Even cancelled calls need its answer, because the leader may not have run them."""
+    completions: Final[list[Completion]]
+    deadlines: Final[list[float]]
+    forms: Final[list[Callable[[Any], object] | None]]
+    handles: Final[list[Any]]
+    keys: Final[list[bytes]]
+    values: Final[list[bytes]]
 
     def __init__(self, group: Any, name: str) -> None: ...
-    def has_cancelled(self) -> bool: ...
+    def part(self, indexes: Iterable[int]) -> CallList:
+        """Returns a copy of some of the calls."""
+
     def fits(self, size: int, count: int) -> bool:
         """Returns whether the calls fit into a batch of ``count`` values and ``size`` bytes."""
 
     def done(self) -> bool: ...
     def set_result(self, results: list[object], /) -> None: ...
+    def set_results_at(self, indexes: Sequence[int], results: list[object], /) -> None: ...
+    def set_exception(self, error: BaseException, /) -> None: ...
+    def set_raised(self, error: BaseException, /) -> None: ...
 
 @final
 class RequestCollector(ProcessBound):
@@ -70,11 +73,10 @@ class RequestCollector(ProcessBound):
 
     def send_all(self) -> None: ...
 
-def collecting_writes(new_request: _NewRequest, new_lone: Callable[..., Any]) -> Callable[..., None]:
+def collecting_writes(new_write: Callable[..., Any]) -> Callable[..., None]:
     """Returns ``execute(link, completion, group, value, key, form, owner, timeout, machine)``, which begins a call.
 
-    It calls ``new_request(link, group, owner, machine, has_keys, deadline)`` if the call fits no open request.
-    ``new_lone`` gets the arguments of a call that goes alone; see ``_lone_calls.pyi``.
+    If the call goes alone or fits no open request, ``new_write`` gets these arguments; see ``FirstWrite`` in ``_attempts.pyi``.
     """
 
 def collecting_reads(new_request: _NewRequest, new_lone: Callable[..., Any]) -> Callable[..., None]:

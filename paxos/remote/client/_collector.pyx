@@ -12,7 +12,7 @@ from paxos.group.tasks._forks cimport ProcessBound
 import asyncio
 
 from paxos.group.tasks._pending import is_foreign
-from paxos.group.tasks.completion import complete_with, nanoseconds
+from paxos.group.tasks.completion import complete_raised, complete_with, copied, nanoseconds
 
 cdef object running_loop = asyncio._get_running_loop       # None outside a loop, and in a forked child
 # After so many lone calls in a row, the next one does not wait for others. A wrong guess splits a request, and costs a write set.
@@ -21,13 +21,6 @@ cdef Py_ssize_t LONE_CALLS = 4
 
 cdef class CallList:
     """See the stub _collector.pyi."""
-
-    cdef public object group, name
-    cdef public list completions, deadlines, forms, handles, keys, values
-    cdef public bint is_sent
-    cdef RequestCollector collector  # None: the list is a part of another one
-    cdef Py_ssize_t number          # of the request
-    cdef dict untils                # the deadlines by timeout, so that equal timeouts make no mixed batch
 
     def __init__(self, group, name):
         self.group, self.name, self.untils = group, name, {}
@@ -49,20 +42,19 @@ cdef class CallList:
             raise
         return 0
 
-    def has_cancelled(self):
-        for completion in self.completions:
-            if completion.done():
-                return True
-        return False
+    cpdef CallList part(self, indexes):
+        cdef CallList part = CallList(self.group, self.name)
+        for at in indexes:
+            handle, key = self.handles[at] if self.handles else None, self.keys[at] if self.keys else None
+            part.add(self.completions[at], handle, self.values[at], key, self.forms[at], self.deadlines[at], self.deadlines[at])
+        return part
 
-    def fits(self, Py_ssize_t size, Py_ssize_t count):
+    cpdef bint fits(self, Py_ssize_t size, Py_ssize_t count) except -1:
         for value in self.values:
             size -= len(value) + 4
         return size >= 0 and len(self.values) <= count
 
     def done(self):
-        if self.is_sent:
-            return False
         for completion in self.completions:
             if not completion.done():
                 return False
@@ -72,8 +64,20 @@ cdef class CallList:
         if self.handles:
             self.group.pass_on(self.handles)
         if self.collector is not None and len(results) == 1:
-            self.collector.note_lone_answer(self.number)
+            (<RequestCollector>self.collector).note_lone_answer(self.number)
         deliver(self.completions, self.forms, results, None)
+
+    def set_results_at(self, indexes, results, /):
+        self.part(indexes).set_result(results)
+
+    def set_exception(self, error, /):
+        for completion in self.completions:
+            complete_with(completion, copied(error))
+
+    def set_raised(self, error, /):
+        (completion,) = self.completions    # only a query that was sent alone can end with its own exception
+        self.group.pass_on(self.handles)
+        complete_raised(completion, error)
 
 
 @cython.final
@@ -153,21 +157,22 @@ cdef bint _goes_alone(RequestCollector collector, completion, group) except -1:
     return collector.expects_lone_call() and (not group.wire_name or group.bound) and not completion.done()
 
 
-def collecting_writes(new_request, new_lone):
+def collecting_writes(new_write):
     def execute(link, completion, group, value, key, form, owner, timeout, machine):
         cdef RequestCollector collector = link.collector
+        cdef CallList calls
         if _goes_alone(collector, completion, group):
-            lone = new_lone(link, completion, group, value, key, form, owner, timeout, machine)
-            if lone.send(collector, collector.new_number()):
-                return
+            write = new_write(link, completion, group, value, key, form, owner, timeout, machine)
+            calls = write.calls
+            calls.collector, calls.number = collector, collector.new_number()
+            write.send()
+            return
         kind = group.wire_name, group.moves, owner, machine, key is None
-        cdef CallList calls = collector.open.get(kind)
-        until, send = collector.until(calls, timeout), None
-        if calls is None:
-            calls, send = new_request(link, group, owner, machine, key is not None, until)
-        calls.add(completion, group, value, key, form, timeout, until)
-        if send is not None:
-            collector.collect_calls(kind, calls, send)
+        if (calls := collector.open.get(kind)) is None:
+            write = new_write(link, completion, group, value, key, form, owner, timeout, machine)
+            collector.collect_calls(kind, write.calls, write.send_collected)
+        else:
+            calls.add(completion, group, value, key, form, timeout, collector.until(calls, timeout))
 
     return execute
 

@@ -23,12 +23,12 @@ import weakref
 from collections.abc import Callable
 from contextlib import suppress
 from time import monotonic
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import hiredis
 from msgspec.structs import replace
 
-from paxos.errors import PaxosError, error_repr
+from paxos.errors import OutcomeUnknown, PaxosError, error_repr
 from paxos.group.tasks.completion import NOBODY, Completion
 from paxos.logger import logger
 from paxos.remote.client._lone_calls import LoneRead
@@ -326,19 +326,19 @@ class Direct:
             return False
         link, begun = self._link, monotonic()
         write = LoneWrite(link, done, group, value, key, form, owner, timeout, machine, conn.moves)
+        if (call := write.call(write)) is None:
+            direct._release_connection(conn)
+            return False
+        if lead is not None:
+            call = replace(call, lead=lead)
         try:
-            if (call := write.call(done)) is None:  # the link must first fetch the limits of the group
-                direct._release_connection(conn)
-                return False
-            if lead is not None:
-                call = replace(call, lead=lead)
             outcome = direct._exchange(conn, call)
-        except BaseException:
-            write.attempts.close()
+        except BaseException:  # after Ctrl-C the link finds out the outcome, because later writes wait for it (rule 97)
+            cast("Any", done).cancel()
+            self._hand_over(call, conn, begun, OutcomeUnknown("the caller was interrupted"))
             raise
         if not write.ends_with(outcome):
-            sent = DirectAttempt(conn.wire, conn.moves, monotonic() - begun, outcome)
-            self._resume(call, link.resume, replace(call, completion=write), sent)
+            self._hand_over(call, conn, begun, outcome)
         return True
 
     def sockets(self) -> list[object]:

@@ -13,7 +13,7 @@ straight to the leader, by the same module. All objects belong to one event loop
     (*) A write ends with OutcomeUnknown, and a read with NotAvailable.
 
 **Why a retry is safe.** The link resends a call only if it was certainly not executed, or if it changes nothing. Retries after an
-unknown outcome need duplicate detection, and are the job of :mod:`paxos.remote.client.write_attempts`.
+unknown outcome need duplicate detection, and are the job of :mod:`paxos.remote.client.writes`.
 
 **A silent node** (:mod:`paxos.remote.client.silence`) counts as a broken wire, but only for the calls that the link or their
 owner repeats. The other calls keep the wire until their timeout.
@@ -162,7 +162,7 @@ class TargetGroup:
     moves: int = 0
     """How often the client had changed clusters at the last call. In a restored cluster, the id may name another group."""
     reported: ReportedLimits | None = None
-    """The most recently reported limits of the group; see :mod:`paxos.remote.client.write_attempts`."""
+    """The most recently reported limits of the group; see :mod:`paxos.remote.client.writes`."""
 
     @property
     def name(self) -> str:
@@ -768,6 +768,7 @@ class ClientLink:
     def opened(self, wire: Wire) -> None:
         """Called when a connection has opened."""
         self._wires[wire] = None
+        self.numbers.retire()  # each copy of a process snapshot must connect again (rule 98)
         if self.leave_if_forked() or self.closed:
             wire.end()
 

@@ -174,7 +174,7 @@ class RemoteGroup:
         owners = [each.method.owner for each in distinct if isinstance(each, _CALLS)]
         if any(type(class_argument(owner)) is LeaseClasses for owner in owners):
             classes = LeaseClasses(classes)
-        self._post(writes.execute_many, ThenEach(done, forms), self._target, data, timeout, (into, classes))
+        self._post(writes.execute_many, ThenEach(done, forms), self._target, data, timeout, (into, classes), owners)
 
     def abandon(self, done: Completion, key: str | bytes, timeout: float) -> None:
         self._post(writes.abandon, done, self._target, required_key(key), timeout)

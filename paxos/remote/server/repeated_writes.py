@@ -1,4 +1,4 @@
-"""The node's side of exactly-once writes from remote clients; see :mod:`paxos.remote.client.write_attempts` for the other side.
+"""The node's side of exactly-once writes from remote clients; see :mod:`paxos.remote.client.writes` for the other side.
 
 A client that gets no reply sends its write again, perhaps to another node. The group removes the duplicates when it applies the
 log, as with client sessions in Raft (Ongaro, "Consensus: Bridging Theory and Practice", 2014, section 6.3). So the node keeps no
@@ -7,137 +7,89 @@ state about a write. It checks the request, and proposes it under the identity t
     LIMITS    limits       executes nothing; the client learns the group's time, and the sizes of batches
     BATCH     begin_batch  values without keys, identified by a *name*: the client's secret, a sequence number, and the
                            lowest number for which the client still waits (its watermark)
-    KEYED     keyed        values that are identified by one idempotency key each
+    KEYED     begin_batch  values that are identified by one idempotency key each
     ABANDON   abandon      ensures that the value of a key is never applied, unless it already was
 
 The group cannot remember identities for ever. So each write has an *expiry*, after which its attempts have no effect. It is a
 *steady time*: a time of the group's replicated clock. The client chooses it once for all attempts. The node may refuse an expiry,
-but must never change it (rule 39).
+but must never change it (rule 39). It only repeats the batch within the time of the attempt, and returns the rest to the client.
 
 Each reply is a list. It begins with the :class:`Limits` for the next writes. The outcomes of the values follow.
 """
 
 import zlib
-from collections.abc import Sequence
-from functools import lru_cache
+from collections.abc import Callable
+from functools import lru_cache, partial
 from typing import Final
 
-from paxos.errors import AccessDenied, InvalidValue, NotAvailable, PartialOutcome, PaxosError
+from paxos.errors import (
+    AccessDenied,
+    InvalidValue,
+    NotAvailable,
+    OutcomeUnknown,
+    Overloaded,
+    PartialOutcome,
+    PaxosError,
+)
 from paxos.group.calls._batches import ClientBatch
+from paxos.group.calls.admission_queue import Priority
+from paxos.group.calls.deadlines import not_run_in_time
+from paxos.group.calls.retry import OneCall
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.answers import Answer
 from paxos.group.system.caller_table import MAX_EXPIRY_NS, MOST_VALUES, client_name
-from paxos.group.tasks.completion import FOREVER_NS, Completion, nanoseconds
+from paxos.group.tasks.completion import Completion, NotRun, cuts, nanoseconds
 from paxos.group.tasks.runner import Future, run_call
-from paxos.node.calls.execute import HEAD_BYTES, checked, client_limits, send_batch, sender_of
-from paxos.node.calls.keyed import Admit, send_abandon, send_keyed
-from paxos.node.calls.proposing import Expiry, Proposing
+from paxos.group.tasks.verdict import Verdict, judged
+from paxos.node.calls.attempts import NO_MAJORITY, Expiry, NodeWrite
+from paxos.node.calls.execute import HEAD_BYTES, KEYED_HEAD_BYTES, checked, sender_of
 from paxos.node.node_runtime import NodeRuntime
 from paxos.remote.rpc.replies import BEGUN, LIMITS, NAME, Outcomes
 from paxos.remote.server.users import User
 
+#: Returns the bytes to propose for the value of a client, or raises its refusal.
+Admit = Callable[[bytes], bytes]
 #: A node refuses an expiry that is more than this many ns away. Otherwise a client could pin memory on all nodes for ever.
 #: The limit is higher than any client asks for, because the nodes and the client only estimate the steady time.
 FURTHEST_EXPIRY_NS: Final = 2 * MAX_EXPIRY_NS
 _client_name: Final = lru_cache(maxsize=1024)(client_name)  # it takes two hashes, and each batch of a client needs it
 
 
-async def limits(call: Proposing) -> Outcomes:
-    """Replies with the limits, and executes nothing."""
-    return _reply(call.group, await call.choose_expiry(FOREVER_NS), Outcomes())
+def limits(node: NodeRuntime, group: GroupRuntime, reply: Completion, timeout: float, more: float) -> None:
+    """Replies with the limits, and executes nothing. ``more``: the seconds by which the call may exceed ``timeout``."""
+    batch = _Batch(sender_of(node, group), reply, [], None, 0, None, 0, 0, timeout, more, False)
+    run_call(_ServedWrite(batch, []).limits(), reply)
 
 
 def begin_batch(
     node: NodeRuntime, group: GroupRuntime, reply: Completion, timeout: float, more: float, user: User, expiry: bytes,
-    machine: int, name: bytes, values: list[bytes], admit: Admit,
+    machine: int, identity: bytes | list[bytes], values: list[bytes], admit: Admit,
 ) -> None:  # fmt: skip
-    """Executes values without keys. If one of them is bad, none is proposed, and the reply has the error of each.
-
-    ``more``: the seconds by which the write may exceed ``timeout``. ``expiry`` is a decimal number, which ``BEGUN`` may follow.
-    """
-    if len(name) != NAME.size or not 0 < len(values) <= MOST_VALUES:
-        raise PaxosError(f"a batch needs a name of {NAME.size} bytes, and 1 to {MOST_VALUES} values")
-    secret, number, watermark = NAME.unpack(name)
-    caller = _client_name(user.name, user.operator, secret)
-    digits = expiry.removesuffix(BEGUN)
-    has_begun = digits != expiry
+    """Executes values. ``identity`` is their name, or their keys. ``expiry`` is a decimal number, which ``BEGUN`` may follow."""
+    name, requests, quota_id = None, None, 0
+    if type(identity) is bytes:
+        if len(identity) != NAME.size or not 0 < len(values) <= MOST_VALUES:
+            raise PaxosError(f"a batch needs a name of {NAME.size} bytes, and 1 to {MOST_VALUES} values")
+        secret, number, watermark = NAME.unpack(identity)
+        name = _client_name(user.name, user.operator, secret), number, watermark
+    elif 0 < len(identity) == len(values) <= MOST_VALUES:
+        requests, quota_id = list(zip(identity, values, strict=True)), _quota_id(user)
+    else:
+        raise PaxosError(f"a batch needs 1 to {MOST_VALUES} keys, and as many values")
+    digits, sender = expiry.removesuffix(BEGUN), group.proposals.collector.sender or sender_of(node, group)
     batch = _Batch(
-        sender_of(node, group), reply, values, machine, (caller, number, watermark), int(digits), timeout, more, has_begun
-    )  # fmt: skip
+        sender, reply, values, requests, machine, name, quota_id, int(digits), timeout, more, digits != expiry
+    )
     if not batch.attempt(FURTHEST_EXPIRY_NS):
         run_call(batch.check_and_send(admit), reply)
 
 
-class _Batch(ClientBatch):
-    """A client's batch without keys. The compiled base class makes the first attempt, if the batch needs no special work.
-
-    attempt() -- declines ------------------------------> check_and_send: validates, proposes, retries
-        +------- proposes -- all results are there -----> finish: replies
-                     +------ any other outcome ---------> resume: handles that outcome, and retries
-    """
-
-    __slots__ = ()
-
-    def finish(self, results: list[object]) -> None:
-        outcomes = Outcomes.of_results(results)
-        size, count = self.sender.client_limits
-        outcomes.insert(0, _packed_limits(self.sender.group, self.lifetime_start, self.key_expiry, size, count, False))
-        self.reply.set_result(outcomes)
-
-    def resume(self) -> Future[Answer]:
-        first: Future[Answer] = Future()
-        latest = Expiry(self.lifetime_start, self.key_expiry)
-        run_call(self._send(self._proposing(), self.values, latest, first), self.reply)
-        return first
-
-    async def check_and_send(self, admit: Admit) -> Outcomes:
-        call, group = self._proposing(), self.sender.group
-        accepted, refusals = _validate_values(group, self.values, self.machine, admit)
-        latest = await call.choose_expiry(FOREVER_NS)
-        _checked_expiry(self.expiry, latest)
-        if refusals:
-            return _reply(group, latest, Outcomes(map(refusals.get, range(len(self.values)))), refused=True)
-        return await self._send(call, accepted, latest, None)
-
-    def _proposing(self) -> Proposing:
-        deadline = self.arrived_at + nanoseconds(self.timeout)
-        mixed = not self.timeout  # a client sends the timeout 0 if the calls of the batch have different deadlines
-        return Proposing(
-            self.sender.node, self.sender.group, deadline, self.arrived_at, self.more, mixed, self.has_begun
-        )
-
-    async def _send(
-        self, call: Proposing, values: list[bytes], latest: Expiry, first: Future[Answer] | None
-    ) -> Outcomes:
-        try:
-            results = await send_batch(call, values, self.machine, lambda: self.name, self.expiry, first)
-        except PartialOutcome as error:
-            return _reply(call.group, latest, Outcomes.of_partial(error))
-        return _reply(call.group, latest, Outcomes.of_results(results))
-
-
-async def keyed(
-    call: Proposing, user: User, expires: int, machine: int, args: Sequence[bytes], admit: Admit
-) -> Outcomes:
-    """Executes values with keys. ``args`` are all keys, and then all values."""
-    count, odd = divmod(len(args), 2)
-    if odd or not 0 < count <= MOST_VALUES:
-        raise PaxosError(f"a batch needs 1 to {MOST_VALUES} keys, and as many values")
-    latest = await call.choose_expiry(FOREVER_NS)
-    try:
-        results = await send_keyed(
-            call, args[:count], args[count:], machine, _checked_expiry(expires, latest), _quota_id(user), admit
-        )
-    except PartialOutcome as error:
-        return _reply(call.group, latest, Outcomes.of_partial(error))
-    return _reply(call.group, latest, Outcomes.of_results(results))
-
-
-async def abandon(call: Proposing, user: User, expires: int, key: bytes) -> Outcomes:
+def abandon(
+    node: NodeRuntime, group: GroupRuntime, reply: Completion, timeout: float, more: float, user: User, expiry: int, key: bytes
+) -> None:  # fmt: skip
     """Abandons a key. The reply says whether the key's value was applied."""
-    latest = await call.choose_expiry(FOREVER_NS)
-    outcome = await send_abandon(call, key, _checked_expiry(expires, latest), _quota_id(user))
-    return _reply(call.group, latest, Outcomes([outcome.applied]))
+    batch = _Batch(sender_of(node, group), reply, [], None, 0, None, _quota_id(user), expiry, timeout, more, False)
+    run_call(_ServedWrite(batch, []).abandoned(key), reply)
 
 
 def _quota_id(user: User) -> int:
@@ -147,38 +99,129 @@ def _quota_id(user: User) -> int:
     return max(zlib.crc32(user.name), 1)
 
 
-def _checked_expiry(expires: int, latest: Expiry) -> Expiry:
-    """Returns the expiry that a client has chosen, or refuses it."""
-    # Shortening the expiry instead would be unsafe, because all attempts must have the same expiry (rule 39).
-    if not 0 <= expires <= latest.lifetime_start + FURTHEST_EXPIRY_NS:
-        raise NotAvailable(f"the call must expire within {FURTHEST_EXPIRY_NS // 10**9} s, so it was not executed")
-    return Expiry(latest.lifetime_start, expires)
+class _Batch(ClientBatch):
+    """A client's request. The compiled base class makes the first attempt of a batch that needs no special work.
+
+    attempt() -- declines ------------------------------> check_and_send: validates, proposes, retries
+        +------- proposes -- all results are there -----> finish: replies
+                     +------ any other outcome ---------> resume: handles that outcome, and retries
+    """
+
+    __slots__ = ()
+
+    def finish(self, results: list[object]) -> None:
+        self.reply.set_result(self.with_limits(self.lifetime_start, self.key_expiry, Outcomes.of_results(results)))
+
+    def with_limits(self, now: int, key_expiry: int, outcomes: Outcomes, refused: bool = False) -> Outcomes:
+        (size, count), advised = self.sender.client_limits, self.sender.group.proposals.batch_calls
+        outcomes.insert(0, LIMITS.pack(now, key_expiry, size, count, count if count < advised else advised, refused))
+        return outcomes
+
+    def resume(self) -> Future[Answer]:
+        write, first = _ServedWrite(self, self.values), Future[Answer]()
+        attempt = write.results_of(write.noted(first, self.arrived_at), self.keys)
+        write.adopt(attempt, None, Expiry(self.lifetime_start, self.expiry))
+        run_call(write.outcomes(), self.reply)
+        return first
+
+    async def check_and_send(self, admit: Admit) -> Outcomes:
+        """If one value is bad, none is proposed, and the reply has the error of each."""
+        values, refusals = self._validated(admit)
+        if refusals:
+            write = _ServedWrite(self, [])
+            await write.repeat(write.prepare)
+            others = NotRun() if self.keys else None
+            outcomes = Outcomes(refusals.get(at, others) for at in range(len(self.values)))
+            return self.with_limits(*write.latest, outcomes, refused=not self.keys)
+        if self.keys:  # the client may have the limits of another node. The calls that do not fit come back as its rest
+            size, count = self.sender.client_limits
+            values = values[: cuts(values, size, count, size)[0]]
+        outcomes = await _ServedWrite(self, values).outcomes()
+        outcomes += [NotRun()] * (len(self.values) - len(values))
+        return outcomes
+
+    def _validated(self, admit: Admit) -> tuple[list[bytes], dict[int, PaxosError]]:
+        """Returns the values to propose, and the errors of the bad ones by their indexes."""
+        group, head = self.sender.group, KEYED_HEAD_BYTES if self.keys else HEAD_BYTES
+        if (refusal := group.state.refusal(self.machine)) is not None:
+            raise refusal
+        if group.proposals.takes_all(self.values, self.machine, head):
+            return self.values, {}
+        accepted: list[bytes] = []
+        refusals: dict[int, PaxosError] = {}
+        for index, value in enumerate(self.values):
+            try:
+                accepted += checked(group, (admit(value),), self.machine, head)
+            except (InvalidValue, AccessDenied) as error:
+                refusals[index] = error
+        return accepted, refusals
 
 
-def _validate_values(
-    group: GroupRuntime, values: list[bytes], machine: int, admit: Admit
-) -> tuple[list[bytes], dict[int, PaxosError]]:
-    """Returns the values to propose, and the errors of the bad ones by their indexes."""
-    if (refusal := group.state.refusal(machine)) is not None:
-        raise refusal
-    if group.proposals.takes_all(values, machine, HEAD_BYTES):
-        return values, {}
-    accepted: list[bytes] = []
-    refusals: dict[int, PaxosError] = {}
-    for index, value in enumerate(values):
+class _ServedWrite(NodeWrite):
+    """The attempts that this node makes for one attempt of a client, with these ``values`` of its request.
+
+    While the group has a leader, they may exceed the timeout. Otherwise a client would resend a value that a slow link delays.
+    """
+
+    def __init__(self, batch: _Batch, values: list[bytes]) -> None:
+        sender, keys = batch.sender, batch.keys and batch.keys[: len(values)]
+        call = OneCall(batch.reply, (batch.arrived_at + nanoseconds(batch.timeout)) / 1e9, values, keys)
+        super().__init__(sender.node, sender.group, sender.watcher, call, batch.machine, is_ordered=False)
+        self._batch, self.user, self.may_renew = batch, batch.user, False
+        # A client sends the timeout 0 if its calls have different deadlines. Only the client knows which are due first. So
+        # the batch is not repeated here, and never waits in the admission queue.
+        self._is_hasty = not batch.timeout
+        self.latest = Expiry(batch.lifetime_start, batch.key_expiry)
+
+    async def limits(self) -> Outcomes:
+        return self._batch.with_limits(*await self.repeat(self.latest_expiry), Outcomes())
+
+    async def abandoned(self, key: bytes) -> Outcomes:
+        was_applied = await self.repeat(partial(self.abandon, key))
+        return self._batch.with_limits(*self.latest, Outcomes([was_applied]))
+
+    async def outcomes(self) -> Outcomes:
         try:
-            accepted += checked(group, (admit(value),), machine)
-        except (InvalidValue, AccessDenied) as error:
-            refusals[index] = error
-    return accepted, refusals
+            outcomes = Outcomes.of_results(await self.results())
+        except PartialOutcome as error:
+            outcomes = Outcomes.of_partial(error)
+            if self.calls.keys:  # the client must learn of this node's doubt, also for a call that was not run
+                outcomes = Outcomes(map(self._with_doubt, outcomes))
+        return self._batch.with_limits(*self.latest, outcomes)
 
+    def _with_doubt(self, outcome: object) -> object:
+        if not self.retry.doubt or not isinstance(outcome, PaxosError):
+            return outcome
+        return self.retry.for_caller(not_run_in_time() if type(outcome) is NotRun else outcome)
 
-def _reply(group: GroupRuntime, latest: Expiry, outcomes: Outcomes, *, refused: bool = False) -> Outcomes:
-    """Puts the limits before the outcomes. ``latest`` is the expiry of a call with a key and without a time limit."""
-    outcomes.insert(0, _packed_limits(group, *latest, *client_limits(group), refused))
-    return outcomes
+    async def choose_expiry(self) -> Expiry:
+        self.latest = await self.latest_expiry()
+        # Shortening the expiry instead would be unsafe, because all attempts must have the same expiry (rule 39).
+        if not 0 <= self._batch.expiry <= self.latest.lifetime_start + FURTHEST_EXPIRY_NS:
+            text = f"the call must expire within {FURTHEST_EXPIRY_NS // 10**9} s, so it was not executed"
+            raise judged(NotAvailable(text), Verdict.RENEW)
+        return Expiry(self.latest.lifetime_start, self._batch.expiry)
 
+    def name(self) -> tuple[bytes, int, int]:
+        assert self._batch.name is not None
+        return self._batch.name
 
-def _packed_limits(group: GroupRuntime, now: int, key_expiry: int, size: int, count: int, refused: bool) -> bytes:
-    advised = group.proposals.batch_calls
-    return LIMITS.pack(now, key_expiry, size, count, count if count < advised else advised, refused)
+    def _more(self) -> float:
+        return self._batch.more if self.group.leadership.leader_id else 0
+
+    def attempt_deadline(self) -> float:
+        return self.retry.until + self._more()
+
+    def extension(self, error: BaseException) -> float:
+        # After any other error, the client should try another node.
+        return self._more() if isinstance(error, OutcomeUnknown | Overloaded) and not self._is_hasty else 0
+
+    def priority(self, seconds_left: float) -> Priority:
+        if not self.group.proposals.may_skip_queue(seconds_left * 1e9):
+            if self._is_hasty:
+                raise Overloaded("the group is busy, so the value was not executed: try again later")
+            if (
+                self._batch.more and not self._more()
+            ):  # the queue would take the timeout for all the time that the client has
+                raise NotAvailable(NO_MAJORITY)
+        return Priority.BEGUN if self._batch.has_begun else super().priority(seconds_left)

@@ -66,16 +66,14 @@ from paxos.errors import (
 )
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.caller_table import MOST_VALUES
-from paxos.group.tasks.completion import Completion, Then, nanoseconds
-from paxos.group.tasks.runner import run_call
+from paxos.group.tasks.completion import Completion, Then
 from paxos.logger import logger
 from paxos.machine.calls import NOT_AS_BYTES, Permitted, has_built_in, with_user
 from paxos.node.calls.local_group import LocalNode
-from paxos.node.calls.proposing import Proposing
 from paxos.node.cluster.lookups import Reference
 from paxos.remote.rpc.addresses import give_up
 from paxos.remote.rpc.cluster_identity import Identity, node_tag
-from paxos.remote.rpc.replies import BEGUN, MAX_VALUE_BYTES, VERSION, Outcomes, Raised, encode, final, size_of, unsent
+from paxos.remote.rpc.replies import MAX_VALUE_BYTES, VERSION, Outcomes, Raised, encode, final, size_of, unsent
 from paxos.remote.rpc.rights import ANY_USER, BACKUP, CHANGE, CREATE, EVERYBODY, FOR_PROGRAMS, READ, WRITE
 from paxos.remote.rpc.rpcs import RPCS, Rpc, Scope
 from paxos.remote.server import repeated_writes
@@ -770,16 +768,8 @@ def _propose_many(
     group.proposals.submit_many(Then(reply, Outcomes.of_results), values, timeout, into)
 
 
-def _proposing(
-    client: _Connection, group: GroupRuntime, reply: Completion, timeout: float, expiry: bytes = b""
-) -> Proposing:
-    deadline = group.engine.now() + nanoseconds(timeout)
-    more = client.signs.begin(reply, group)
-    return Proposing(client.server.runtime, group, deadline, 0, more, not timeout, expiry.endswith(BEGUN))
-
-
 def _limits(client: _Connection, group: GroupRuntime, reply: Completion, timeout: float) -> None:
-    run_call(repeated_writes.limits(_proposing(client, group, reply, timeout)), reply)
+    repeated_writes.limits(client.server.runtime, group, reply, timeout, client.signs.begin(reply, group))
 
 
 def _batch(
@@ -810,16 +800,19 @@ def _keyed(
     classes: bytes,
     *args: bytes,
 ) -> None:
-    into = _machine(group, machine, classes, args[len(args) // 2 :])  # the keys come first
-    call = _proposing(client, group, reply, timeout, expiry)
-    admit = partial(client.admit, group, into, classes)
-    run_call(repeated_writes.keyed(call, client.user, int(expiry.removesuffix(BEGUN)), into, args, admit), reply)
+    keys, values = [*args[: len(args) // 2]], [*args[len(args) // 2 :]]
+    into = _machine(group, machine, classes, values)
+    more, admit = client.signs.begin(reply, group), partial(client.admit, group, into, classes)
+    repeated_writes.begin_batch(
+        client.server.runtime, group, reply, timeout, more, client.user, expiry, into, keys, values, admit
+    )
 
 
 def _abandon(
     client: _Connection, group: GroupRuntime, reply: Completion, timeout: float, expiry: bytes, key: bytes
 ) -> None:
-    run_call(repeated_writes.abandon(_proposing(client, group, reply, timeout), client.user, int(expiry), key), reply)
+    more = client.signs.begin(reply, group)
+    repeated_writes.abandon(client.server.runtime, group, reply, timeout, more, client.user, int(expiry), key)
 
 
 def _read(

@@ -46,8 +46,8 @@ NO_PARTS = {
     "paxos.group.calls.admission_queue": {"callers", "self._callers"},  # its native part
     "paxos.group.calls.proposals": {"chunk"},  # the object that it is making
     "paxos.group.system.caller_table": {"batch"},  # the object that it is making
-    "paxos.node.calls.execute": {"batch"},  # its native part
     "paxos.group.system.results": {"self.tally"},  # its native part
+    "paxos.remote.client.writes": {"part"},  # its native part
     "paxos.remote.server.events": {"update"},  # the message that it is writing
     "paxos.group.system.agreed": {"self._context"},  # plain data that the state machines read as `self.paxos`
 }

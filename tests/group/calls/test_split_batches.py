@@ -78,13 +78,13 @@ def test_each_call_of_a_rest_keeps_its_own_deadline(how: str) -> None:
 
 @everywhere
 @pytest.mark.parametrize("after", [0.01, 0.2])
-def test_cancelled_calls_go_on(how: str, after: float) -> None:
+def test_the_rest_of_cancelled_calls_is_not_run(how: str, after: float) -> None:
     async def story(scene: Scene) -> None:
         before, batch = len(scene.done()), scene.together(20, 0.04)
         await asyncio.sleep(after)
         batch.cancel()
         await asyncio.gather(batch, asyncio.sleep(3), return_exceptions=True)
-        assert len(scene.done()) - before == 20
+        assert after / 0.04 <= len(scene.done()) - before <= after / 0.04 + 8
 
     play(story, how)
 

@@ -4,6 +4,7 @@ import asyncio
 import io
 import random
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
@@ -15,8 +16,6 @@ from nodes import DEADLINE, book
 from paxos.group.system import caller_table as callers
 from paxos.group.system.answers import FULL, Answer, AnswerCode
 from paxos.group.system.caller_table import NODES, CallerTable, client_name
-from paxos.remote.client.write_attempts import Attempts
-from paxos.remote.rpc.replies import NAME
 from paxos.testing import SimCluster, simulate
 from ports import free_port
 
@@ -113,7 +112,7 @@ def test_the_user_decides_whose_place_a_client_takes(tmp_path: Path, monkeypatch
     monkeypatch.setattr(callers, "MOST_CALLERS", 8)
     acl, address = tmp_path / "acl", f"127.0.0.1:{free_port()}"
     acl.write_text("user a on >a ~* +@write\nuser b on >b ~* +@write\nuser admin on >admin ~* +@all\n")
-    forged = [NAME.pack(NODES + id_.to_bytes(11), 0, 0) for id_ in range(100)]
+    forged = iter([NODES + id_.to_bytes(11) for id_ in range(100)])
     options: dict[str, Any] = {
         "cluster": book(1),
         "state_machine": Bank,
@@ -122,7 +121,8 @@ def test_the_user_decides_whose_place_a_client_takes(tmp_path: Path, monkeypatch
     }
     with (
         paxos.SyncNode.open(tmp_path / "data", node_id=1, **options) as node,
-        patch.object(Attempts, "name", side_effect=forged),
+        patch("paxos.remote.client._attempts.os", SimpleNamespace(urandom=lambda _: next(forged))),
+        patch("paxos.remote.client._attempts.time", side_effect=range(0, 10**6, 60)),  # each write gets a new id
     ):
         node.wait_ready(DEADLINE)
         for user, places in {"a": 7, "b": 1, "admin": 1}.items():

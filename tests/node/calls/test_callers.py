@@ -188,7 +188,7 @@ async def test_calls_of_one_iteration_share_a_batch_and_leave_nothing_behind(wor
     calls = [asyncio.create_task(node.execute(Bank.deposit(1))) for _ in range(100)]
     await asyncio.sleep(0)
     calls.pop(0).cancel()
-    assert await asyncio.gather(*calls) == list(range(2, 101))
+    assert await asyncio.gather(*calls) == list(range(1, 100)), "the cancelled call was not sent yet"
     assert table.decided()[0][3][-1] <= before + 2
     world.partition([1], [2, 3])
     calls = [asyncio.create_task(node.execute(Bank.deposit(0), timeout=seconds)) for seconds in (1, 1, 1, 3)]
@@ -199,7 +199,7 @@ async def test_calls_of_one_iteration_share_a_batch_and_leave_nothing_behind(wor
     assert len(set(map(id, errors))) == 3
     await world.sleep(5)
     world.heal()
-    assert await node.execute(Bank.deposit(0)) == 100
+    assert await node.execute(Bank.deposit(0)) == 99
     ((_, _, watermark, batches),) = table.decided()
     assert (batches, (await node.status()).keys) == ([watermark], 0)
 
@@ -227,7 +227,7 @@ async def test_a_first_attempt_has_the_same_record_on_both_paths(world: SimClust
         applier.calls = spy = MagicMock(wraps=table)
         for fast in (True, False):  # both at the same simulated time
             proposals.batch_limit, proposals.collector.alone = limit if fast else -1, False
-            with patch("paxos.node.calls.execute.Calls", wraps=Calls) as made_in_python:
+            with patch("paxos.node.calls.attempts.Calls", wraps=Calls) as made_in_python:
                 for value in values:
                     calls.append(asyncio.get_running_loop().create_future())
                     node._calls.execute(calls[-1], value, None, timeout, None)

@@ -14,7 +14,7 @@ from paxos.errors import ValueTooLarge
 from paxos.group.system.answers import AnswerCode
 from paxos.group.system.records import SYSTEM_ID, KeyLimit
 from paxos.machine.statemachine import FIRST_RESERVED_ID
-from paxos.node.calls.keyed import HEAD_BYTES
+from paxos.node.calls.execute import KEYED_HEAD_BYTES
 from paxos.testing import SimCluster
 
 pytestmark = pytest.mark.slow
@@ -255,7 +255,7 @@ def test_invalid_calls_raise_an_error(tmp_path: Path) -> None:
                     node.propose(b"x", machine=id_)
                 with pytest.raises(paxos.ConfigError, match=f"no state machine {id_} in this group"):
                     await node.execute(b"x", key="k", machine=id_)
-            most = 1000 - HEAD_BYTES
+            most = 1000 - KEYED_HEAD_BYTES
             with pytest.raises(
                 ValueTooLarge, match=rf"{most + 1} bytes is above the limit of {most} \(option max_value"
             ):

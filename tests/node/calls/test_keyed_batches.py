@@ -8,6 +8,7 @@ from typing import Any
 from unittest.mock import patch
 
 import pytest
+from msgspec.structs import replace
 
 import paxos
 from banks import Bank, FeeBank
@@ -18,9 +19,7 @@ from paxos.group.system.answers import AnswerCode
 from paxos.group.system.machines import Machines
 from paxos.group.system.records import CALLS_ID, KeyedCalls
 from paxos.group.system.skip_list import SkipList
-from paxos.group.tasks.runner import run_call
-from paxos.node.calls.keyed import HEAD_BYTES, send_keyed
-from paxos.node.calls.proposing import Proposing
+from paxos.node.calls.execute import KEYED_HEAD_BYTES
 from paxos.testing import SimCluster, simulate
 
 
@@ -100,7 +99,7 @@ def test_calls_that_need_no_validation_are_checked_one_by_one(tmp_path: Path) ->
     """The simulator validates each value, so this needs a real node. Its limit for values holds for the record, too."""
     calls: list[tuple[Any, Any]] = [(Bank.deposit(1), str(key)) for key in range(50)]
     calls[3:9] = [
-        (Bank.deposit(1 << 8 * (700 - HEAD_BYTES)), "long"), (Bank.deposit(1), "k" * 1025), (Bank.deposit(1), ""),
+        (Bank.deposit(1 << 8 * (700 - KEYED_HEAD_BYTES)), "long"), (Bank.deposit(1), "k" * 1025), (Bank.deposit(1), ""),
         (Bank.deposit(1), 5), (b"no command", "a"), (Bank.balance(), "b"),
     ]  # fmt: skip
     calls += [(Bank.deposit(1), b"0"), (Bank.deposit(1), "\ud800"), (Bank.deposit(1), "\ud800")]
@@ -126,7 +125,8 @@ async def test_a_full_table_says_nothing_about_an_attempt_in_doubt(world: SimClu
 
 
 @simulate(Bank, seeds=1, faults="none", tuning=paxos.Tuning(batch_bytes=1 << 16))
-async def test_a_cancelled_call_makes_no_new_attempt(world: SimCluster) -> None:
+async def test_a_call_that_is_cancelled_before_its_batch_has_an_expiry_is_left_out(world: SimCluster) -> None:
+    """Its caller may have abandoned the key long ago."""
     node = world.node(1)
     world.partition([1], [2, 3])
     given_up, other = await begun(node, (Bank.deposit(100), "a"), (Bank.deposit(1), "b"))
@@ -145,7 +145,7 @@ async def test_a_first_attempt_expires_within_a_lifetime_after_the_present_time(
     await node.execute(Bank.deposit(1), key="a")
     await world.sleep(20)
     seen = node._calls.group.agreed.times.steady
-    with patch("paxos.node.calls.keyed.KeyedCalls", wraps=KeyedCalls) as record:
+    with patch("paxos.node.calls.attempts.KeyedCalls", wraps=KeyedCalls) as record:
         await node.execute(Bank.deposit(1), key="b", timeout=600)
     kept, expiry = record.call_args.args[3:5]
     assert kept + 30 * 10**9 <= expiry <= seen + 60 * 10**9
@@ -164,50 +164,38 @@ async def test_other_values_keep_their_fast_path_and_let_keys_expire(world: SimC
         assert [(await each.status()).keys for each in world.nodes] == [keys] * 3
 
 
-async def as_a_client(node: paxos.Node, values: list[bytes]) -> list[object]:
-    """Returns the result of each value, or the class of its error."""
-    group = node._calls.group
-    call = Proposing(node._runtime, group, group.engine.now() + 5 * 10**9)
-    keys = [b"%d" % number for number in range(len(values))]
-
-    async def send() -> list[object]:
-
-        def admit(value: bytes) -> bytes:
-            call.group.proposals.check_commands((value,), 0)
-            return value
-
-        return await send_keyed(call, keys, values, 0, await call.choose_expiry(5 * 10**9), 0, admit)
-
-    reply: asyncio.Future[list[object]] = asyncio.get_running_loop().create_future()
-    run_call(send(), reply)
-    with pytest.raises(paxos.PartialOutcome) as raised:
-        await reply
-    return [type(each) if isinstance(each, Exception) else each for each in raised.value.outcomes]
+async def as_a_client(world: SimCluster, values: list[Any]) -> list[object]:
+    """Returns the result of each value, or the class of its error. The client believes in the largest limits."""
+    client: Any = await world.connect(1)
+    await client.abandon("learns the limits")
+    target = client._calls._target
+    limits = replace(target.reported.limits, size=1 << 16, values=1024, advised_values=1024)
+    target.reported = replace(target.reported, limits=limits)
+    return await outcomes(*[client.execute(value, key=str(number)) for number, value in enumerate(values)])
 
 
 @simulate(Journal, seeds=1, faults="none", tuning=paxos.Tuning(batch_bytes=1 << 16), max_value=600)
 async def test_a_value_of_a_client_is_refused_alone(world: SimCluster) -> None:
-    node = world.node(1)
-    assert await as_a_client(node, [b"bad"]) == [paxos.InvalidValue]
-    assert await as_a_client(node, [b"bad", b"a", bytes(600), b"b"]) == [paxos.InvalidValue, 1, ValueTooLarge, 2]
-    assert await node.execute(b"b", key="3") == 2
-    too_many = await as_a_client(node, [b"bad", b"a", b"c", b"b", *[b"d"] * 60])
-    assert too_many == [paxos.InvalidValue, 1, 3, 2, *range(4, 64)], "the record of all keys would be too long"
+    assert await as_a_client(world, [b"bad"]) == [paxos.InvalidValue]
+    assert await as_a_client(world, [b"bad", b"a", bytes(600), b"b"]) == [paxos.InvalidValue, 1, ValueTooLarge, 2]
+    assert await world.node(1).execute(b"b", key="3") == 2
+    too_many = await as_a_client(world, [b"bad", b"a", b"c", b"b", *[b"d"] * 60])
+    assert (too_many[:2], too_many[3]) == ([paxos.InvalidValue, 1], 2)
+    assert {too_many[2], *too_many[4:]} == set(range(3, 64)), "the record of all keys would be too long"
 
 
-@simulate(Journal, seeds=1, faults="none")
+@simulate(Journal, seeds=1, faults="none", tuning=paxos.Tuning(batch_bytes=1 << 16))
 async def test_an_unexpected_error_is_never_a_result(world: SimCluster) -> None:
-    with patch("paxos.node.calls.keyed.fingerprints", side_effect=MemoryError):
-        assert await as_a_client(world.node(1), [b"bad", b"a"]) == [paxos.InvalidValue, paxos.OutcomeUnknown]
+    with patch("paxos.node.calls.attempts.fingerprints", side_effect=MemoryError):
+        assert await as_a_client(world, [b"bad", b"a"]) == [paxos.InvalidValue, paxos.OutcomeUnknown]
     assert await world.node(1).execute(b"a", key="1") == 1
 
 
 @simulate(Bank, seeds=1, faults="none", tuning=paxos.Tuning(batch_bytes=1 << 16))
 async def test_a_command_that_does_not_fit_leaves_its_key_unused(world: SimCluster) -> None:
-    node = world.node(1)
-    found = await as_a_client(node, [b"", FeeBank.collect().data, Bank.deposit(1).data, b"no command"])
+    found = await as_a_client(world, [b"", FeeBank.collect().data, Bank.deposit(1).data, b"no command"])
     assert found[:2] + found[3:] == [paxos.InvalidValue, paxos.VersionRefused, paxos.InvalidValue]
-    assert [await node.execute(Bank.deposit(1), key=key) for key in "0123"] == [2, 3, 1, 4]
+    assert [await world.node(1).execute(Bank.deposit(1), key=key) for key in "0123"] == [2, 3, 1, 4]
 
 
 def test_a_skip_fences_only_its_key_of_a_batch() -> None:

@@ -5,6 +5,7 @@ import contextlib
 import io
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -16,9 +17,6 @@ from paxos.group.system.answers import AnswerCode
 from paxos.group.system.machines import Machines
 from paxos.group.system.records import SYSTEM_ID, KeyedCalls, Stamp
 from paxos.group.system.skip_list import SkipList
-from paxos.group.tasks.completion import FOREVER_NS
-from paxos.group.tasks.runner import run_call
-from paxos.node.calls.proposing import Expiry, Proposing
 from paxos.testing import SimCluster, simulate
 from replies import change_replies
 from support.alarm_causes import causes
@@ -132,10 +130,13 @@ async def test_no_call_expires_later_than_a_lifetime_after_the_present_time(worl
     await node.execute(Bank.deposit(1))
     for quiet in (20, 100):
         await world.sleep(quiet)
-        future: asyncio.Future[Expiry] = asyncio.get_running_loop().create_future()
-        run_call(Proposing(node._runtime, node._calls.group, FOREVER_NS).choose_expiry(600 * 10**9), future)
-        chosen = await future
-        assert chosen.lifetime_start + 30 * 10**9 <= chosen.expiry <= node._calls.group.agreed.times.steady + 60 * 10**9
+        seen = node._calls.group.agreed.times.steady
+        with patch("paxos.node.calls.attempts.KeyedCalls", wraps=KeyedCalls) as record:
+            node._calls.group.proposals.batch_limit = -1  # the compiled first attempt has a test of its own
+            await node.execute(Bank.deposit(1), key=str(quiet), timeout=600)
+        kept, expiry = record.call_args.args[3:5]
+        seen = seen if quiet < 30 else node._calls.group.agreed.times.steady  # after a long pause, it asks for the time
+        assert kept + 30 * 10**9 <= expiry <= seen + 60 * 10**9
 
 
 class Echo(paxos.StateMachine):

@@ -160,8 +160,7 @@ def test_a_bad_command_fails_alone(keys: bool, tmp_path: Path) -> None:
 def test_a_bad_value_or_result_fails_alone(keys: bool, tmp_path: Path) -> None:
     async def body(client: Any, node: Any) -> None:
         values = [b"a", b"bad", bytes(1001), b"dict", b"error", b"b"]
-        returned = paxos.ResultNotKept if keys else paxos.Applied
-        expected = [b"a", paxos.InvalidValue, ValueTooLarge, paxos.Applied, returned, b"b"]
+        expected = [b"a", paxos.InvalidValue, ValueTooLarge, paxos.Applied, paxos.Applied, b"b"]
         assert await outcomes(begun(client, values, keys)) == expected
         assert machine.values == [b"a", b"dict", b"error", b"b"]
         for many in (client.execute_many, client.propose_many):

@@ -17,7 +17,6 @@ from paxos.remote.client.backups import FetchedBackup
 from paxos.remote.client.link import Call, ClientLink, TargetGroup
 from paxos.remote.client.link_thread import LinkThread
 from paxos.remote.client.remote import RemoteNode
-from paxos.remote.client.write_attempts import Attempts
 from paxos.remote.rpc.cluster_identity import Identity
 from paxos.remote.rpc.replies import Raised
 from scripted_nodes import DOWN, FIRST, RESTORED, Net, outcome
@@ -241,18 +240,6 @@ def test_proposals_that_wait_for_the_window_go_to_the_next_node(net: Net, monkey
     for sent in stays, moved:
         sent.answer(sent.socket.node.encode())
     assert ([*map(outcome, calls)], round(moved.timeout)) == ([b"a", b"b"], 7)
-
-
-def test_silence_ends_a_long_attempt_of_execute_but_not_the_first(net: Net) -> None:
-    link, net.silent = net.connect("ab"), "ab"
-    attempts = Attempts(link, TargetGroup(), net.time() + 30, keyed=True)
-    link.begin(attempts.call(first := Future(), "KEYED", (), True, net.time()))
-    (sent,) = net.requests(2.4)
-    sent.answer(b"too large for a retry")
-    attempts._length *= 2
-    link.begin(attempts.call(second := Future(), "KEYED", (), True, net.time()))
-    net.advance(2.2)
-    assert (outcome(first), outcome(second)) == (b"too large for a retry", OutcomeUnknown)
 
 
 def test_a_far_node_gets_a_round_trip_more(net: Net) -> None:

@@ -10,6 +10,7 @@ import pytest
 import paxos
 from paxos.api.waiting import ThreadWaiter
 from paxos.errors import Applied, InvalidValue, NotAvailable, OutcomeUnknown, PaxosError, ValueTooLarge
+from paxos.group.tasks.completion import NotRun
 from paxos.remote.client import remote, writes
 from paxos.remote.client.link import TargetGroup
 from paxos.remote.client.remote import RemoteGroup, RemoteNode
@@ -236,15 +237,15 @@ def test_any_attempt_of_a_shrinking_batch_may_be_the_applied_one(net: Net, group
     assert [*map(outcome, calls)] == [OutcomeUnknown, b"b", OutcomeUnknown, b"d"]
 
 
-def test_only_keys_without_a_final_outcome_and_with_a_caller_are_sent_again(net: Net, group: RemoteGroup) -> None:
+def test_only_keys_without_a_final_outcome_are_sent_again(net: Net, group: RemoteGroup) -> None:
     *calls, cancelled = execute(group, b"a", b"b", b"c", b"d", b"e", keys=True)
     tell_limits(net)
     late, refused = OutcomeUnknown("late"), NotAvailable("expired")
     net.request().answer([limits(), b"a", refused, late, late, late])
     cancelled.cancel()
     sent = net.request(0.005)
-    assert values_in(sent) == [b"c", b"d"]
-    sent.answer([limits(), InvalidValue("bad"), b"d"])
+    assert values_in(sent) == [b"c", b"d", b"e"], "later writes need the outcome of the cancelled call"
+    sent.answer([limits(), InvalidValue("bad"), b"d", b"e"])
     assert [*map(outcome, calls)] == [b"a", NotAvailable, OutcomeUnknown, b"d"]
     (done,) = execute(group, b"f", keys=True)
     net.request().answer([limits(), refused])
@@ -384,6 +385,62 @@ def test_bad_options_are_refused_before_anything_is_sent(net: Net) -> None:
     assert [sent.timeout for sent in net.requests()] == [math.inf, 3]
 
 
+def test_silence_ends_a_long_attempt_of_execute_but_not_the_first(net: Net) -> None:
+    net.connect("ab")
+    (first,) = execute(net.group(), b"a", keys=True)
+    tell_limits(net)
+    net.silent = "ab"
+    (sent,) = net.requests(2.4)
+    sent.answer([limits(), b"too large for a retry"])
+    assert outcome(first) == b"too large for a retry"
+    net.silent = ""
+    execute(net.group(), b"b", keys=True)
+    if (sent := net.request()).name == "LIMITS":
+        sent.answer([limits()])
+        sent = net.request()
+    net.advance(1.5)
+    sent.answer(OutcomeUnknown("late"))
+    net.silent = "ab"
+    second, third = net.requests(2.3)
+    assert (second.timeout, third.socket.node != second.socket.node) == (4, True)
+
+
+@pytest.mark.parametrize(("late_seconds", "is_sent"), [(0.2, True), (0.3, False)])
+def test_a_write_whose_limits_arrive_long_after_its_deadline_is_refused(
+    net: Net, group: RemoteGroup, late_seconds: float, is_sent: bool
+) -> None:
+    """Otherwise each of the two requests has its own grace."""
+    (done,) = execute(group, b"a", timeout=1)
+    (asked,) = net.requests(1 + late_seconds)
+    asked.answer([limits()])
+    assert (len(net.requests()), outcome(done)) == ((1, "waits") if is_sent else (0, NotAvailable))
+    execute(group, b"b")
+    assert net.request().name == "BATCH", "the next write needs no request for the limits"
+
+
+def test_only_a_slow_attempt_doubles_the_timeout(net: Net, group: RemoteGroup) -> None:
+    execute(group, b"a", timeout=100)
+    tell_limits(net)
+    sent, timeouts = net.request(), []
+    for seconds, pause in (0.5, 0.005), (1.01, 0.01), (1.5, 0.02):
+        net.advance(seconds)
+        sent.answer(OutcomeUnknown("lost"))
+        timeouts.append((sent := net.request(pause)).timeout)
+    assert timeouts == [2, 4, 4]
+
+
+@pytest.mark.parametrize(("count", "refused"), [(1, False), (4, False), (3, True)])
+def test_results_must_fit_an_attempt_and_a_refusal_the_last_one(
+    net: Net, group: RemoteGroup, count: int, refused: bool
+) -> None:
+    calls = execute(group, b"a", b"b", b"c")
+    tell_limits(net)
+    net.request().answer(OutcomeUnknown("late"))
+    net.request(0.005).answer([limits(refused=True), InvalidValue("bad"), None, None])
+    net.request().answer([limits(refused=refused), *[InvalidValue("bad") if refused else b"x"] * count])
+    assert ([*map(outcome, calls)], net.requests(1)) == ([OutcomeUnknown] * 3, [])
+
+
 @KEYS
 def test_a_call_that_is_due_before_its_mixed_batch_is_sent_is_refused(net: Net, group: RemoteGroup, keys: bool) -> None:
     calls = [execute(group, b"%d" % time, keys=keys, timeout=time)[0] for time in (5, 1, 9)]
@@ -426,10 +483,10 @@ def test_a_retry_without_an_overdue_call_takes_the_results_of_the_whole_batch(ne
     assert [*map(outcome, calls)] == [OutcomeUnknown, b"second"]
 
 
-def test_keys_of_a_mixed_batch_wait_for_room_beside_a_bad_value(net: Net, group: RemoteGroup) -> None:
+def test_keys_of_a_mixed_batch_go_on_beside_a_bad_value(net: Net, group: RemoteGroup) -> None:
     calls = [execute(group, b"%d" % time, keys=True, timeout=time)[0] for time in (1, 9)]
     tell_limits(net)
-    net.request().answer([limits(), InvalidValue("bad"), paxos.Overloaded("full")])
+    net.request().answer([limits(), InvalidValue("bad"), NotRun()])
     echo(net.request())
     assert [*map(outcome, calls)] == [InvalidValue, b"9"]
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 import paxos
-from paxos.node.calls.proposing import Proposing
+from paxos.node.calls.attempts import NodeWrite
 from paxos.testing import SimCluster
 from paxos.typed.declarations import rules_of
 from releases import named, roll
@@ -100,14 +100,14 @@ def test_a_refusal_leaves_its_key_free_and_an_outcome_outlives_its_class(cluster
 
 
 def test_a_refusal_says_nothing_about_an_earlier_attempt(cluster: SimCluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    answer = Proposing.answer
+    results_of = NodeWrite.results_of
 
-    def after_a_lost_attempt(call: Proposing, *arguments: Any, **options: Any) -> Any:
-        call.retry.doubt = True
-        return answer(call, *arguments, **options)
+    def after_a_lost_attempt(write: NodeWrite, *arguments: Any) -> Any:
+        write.retry.doubt = True
+        return results_of(write, *arguments)
 
     async def main() -> None:
-        monkeypatch.setattr(Proposing, "answer", after_a_lost_attempt)
+        monkeypatch.setattr(NodeWrite, "results_of", after_a_lost_attempt)
         with pytest.raises(paxos.OutcomeUnknown, match="VersionRefused"):
             await cluster.node(1).execute(New.add("1"), key="a")
 

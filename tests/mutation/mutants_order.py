@@ -1,0 +1,75 @@
+"""The mutants of a caller's order and identity: cancelled writes, and the copies of a process (rules 97 and 98)."""
+
+from typing import Final
+
+from mutation.mutant import Mutant
+
+_CANCELLED: Final = "test group/calls/test_cancelled_writes.py::"
+_COPIED: Final = "test remote/client/test_copied_clients.py::"
+
+ORDER: Final = (
+    Mutant(
+        "write-passes-a-cancelled-one",
+        "97: a write does not wait for a cancelled one",
+        "group/calls/retry.py:results",
+        "await self._wait_for_cancelled(self._numbers)",
+        "pass",
+        hunt=_CANCELLED + "test_a_cancelled_write_never_follows_a_later_one",
+    ),
+    Mutant(
+        "cancelled-write-given-up-in-doubt",
+        "97: a cancelled write ends, although an attempt may still be applied",
+        "group/calls/retry.py:_begin_attempt",
+        "if self._numbers is None:",
+        "if self._numbers is None or has_cancelled(self.completions):",
+        hunt=_CANCELLED + "test_a_cancelled_write_never_follows_a_later_one",
+    ),
+    Mutant(
+        "first-attempt-passes-a-cancelled-write",
+        "97: the compiled first attempt of a client does not wait for a cancelled write",
+        "remote/client/_attempts.pyx",
+        " or numbers.has_cancelled(scope)",
+        "",
+        hunt=_CANCELLED + "test_a_write_that_is_cancelled_while_it_waits_is_never_sent",
+    ),
+    Mutant(
+        "interrupted-write-is-not-cancelled",
+        "97: a thread's next write does not wait for the one that Ctrl-C has interrupted",
+        "api/waiting.py",
+        "            self.cancel()\n",
+        "",
+        hunt=_CANCELLED + "test_a_thread_waits_for_its_interrupted_write",
+    ),
+    Mutant(
+        "lock-waits-for-a-cancelled-write",
+        "97: a cancelled write holds up the commands of a lock",
+        "group/calls/retry.py:_wait_for_cancelled",
+        "self.urgent_calls()",
+        "()",
+        hunt=_CANCELLED + "test_reads_other_groups_abandon_and_locks_do_not_wait",
+    ),
+    Mutant(
+        "idle-copies-share-an-id",
+        "98: a client keeps its id after a long pause",
+        "group/calls/_caller.pyx:retire_if_copied",
+        "wall - self.used_at >= IDLE_SECONDS or ",
+        "",
+        hunt=_COPIED + "test_each_copy_of_an_old_snapshot_has_its_own_writes",
+    ),
+    Mutant(
+        "restored-copies-share-an-id",
+        "98: a client keeps its id after a step of its wall clock",
+        "group/calls/_caller.pyx:retire_if_copied",
+        " or fabs(wall - steady - self.clock_offset) >= CLOCK_STEP_SECONDS",
+        "",
+        hunt=_COPIED + "test_each_copy_whose_clock_was_set_has_its_own_writes",
+    ),
+    Mutant(
+        "connected-copies-share-an-id",
+        "98: a client keeps its id on a new connection",
+        "group/calls/_caller.pyx:retire",
+        "self.series = None",
+        "pass",
+        hunt=_COPIED + "test_each_copy_that_has_connected_again_has_its_own_writes",
+    ),
+)
