@@ -52,9 +52,9 @@ async def resolved(result: Any) -> Any:
     return await result if inspect.isawaitable(result) else result
 
 
-def client_settings(address: str | list[str], threads: bool = False, loop: str = "asyncio", **credentials: str) -> str:
+def client_settings(address: str | list[str], threads: bool = False, loop: str = "asyncio", **options: object) -> str:
     """Returns the argument of a program that has a client of the node at ``address``, in place of a node."""
-    return json.dumps({"connect": address, "threads": threads, "credentials": credentials, "loop": loop})
+    return json.dumps({"connect": address, "threads": threads, "options": options, "loop": loop})
 
 
 async def open_node(given: dict[str, Any]) -> Any:
@@ -88,7 +88,7 @@ async def answer_requests(subject: object) -> None:
 
 async def serve(given: dict[str, Any]) -> None:
     connect = paxos.connect_sync if given["threads"] else paxos.connect
-    node = await resolved(connect(given["connect"], **given["credentials"]) if "connect" in given else open_node(given))
+    node = await resolved(connect(given["connect"], **given["options"]) if "connect" in given else open_node(given))
     try:
         await answer_requests(node)
     finally:

@@ -12,16 +12,18 @@ import click
 import msgspec
 
 from paxos import Tuning
+from paxos.cli.bench import BenchFailed
 from paxos.config import Options
 
-from . import plots, tables
+from . import plots, sharing, tables
 from .links import compare
-from .loads import ALONE, LOADS, LONG, WAREHOUSES
+from .loads import ALONE, LOADS, LONG, MIXES, WAREHOUSES
 from .programs import BUILD, TOP, Missing
 from .results import Results
 from .rounds import Run, new_results
 from .systems import PEERS, System, in_order, ours
 from .tpcc.rounds import TpccRun
+from .workers import WorkerRun
 
 OURS = ours("", TOP, {})
 #: Published figures are medians of at least so many windows.
@@ -86,15 +88,6 @@ def check_complete(results: Results, loads: Mapping[str, Collection[str]]) -> No
                 )
 
 
-def complete_part(results: Results, loads: Mapping[str, Collection[str]]) -> Results | None:
-    """Returns the results of some systems, or None if the run has none of them."""
-    systems = {name: system for name, system in results.systems.items() if name in loads}
-    if not systems:
-        return None
-    check_complete(results, loads)
-    return msgspec.structs.replace(results, systems=systems, tpcc=None, workers=None)
-
-
 def write_documents(results: Results) -> None:
     """Publishes TPC-C, the workers, the other loads, or several of these. A part that has not run keeps its figures."""
     folder = TOP / "docs/explanation/peers"
@@ -103,13 +96,21 @@ def write_documents(results: Results) -> None:
         if tpcc.problems:
             raise click.ClickException(f"The documents are unchanged: {tpcc.problems[0]}")
         check_complete(tpcc, {"tables": [ALONE], "client": [f"{warehouses}x1" for warehouses in WAREHOUSES]})
-    loads = {name: system.loads for name, system in (OURS | PEERS).items()}
-    workers = complete_part(results, {name: loads[name] for name in loads if "workers" in name})
-    others = complete_part(results, {name: loads[name] for name in loads if "workers" not in name})
-    if others:
-        plots.draw(others, folder)
+    if workers := results.workers:
+        if workers.problems:
+            raise click.ClickException(f"The documents are unchanged: {workers.problems[0]}")
+        check_complete(
+            workers, {"workers": MIXES, "postgresql-workers": [name for name in MIXES if not MIXES[name][1].peer]}
+        )
+    if results.systems:
+        loads = {name: system.loads for name, system in (OURS | PEERS).items()}
+        check_complete(results, loads)
+        results = msgspec.structs.replace(
+            results, systems={name: each for name, each in results.systems.items() if name in loads}
+        )
+        plots.draw(results, folder)
     results = msgspec.structs.replace(
-        others or published, tpcc=tpcc or published.tpcc, workers=workers or published.workers
+        results if results.systems else published, tpcc=tpcc or published.tpcc, workers=workers or published.workers
     )
     results.save(folder / "results.json")
     for page in (TOP / "README.md", folder.with_suffix(".md")):
@@ -125,10 +126,12 @@ def refuse_options(names: Collection[str], reason: str) -> None:
 
 def report(results: Results, out: Path) -> None:
     if results.systems:
-        parts = (tables.details, tables.conditions, tables.calls, tables.services, tables.workers, tables.long)
+        parts = (tables.details, tables.conditions, tables.calls, tables.services, tables.long)
         print(*(part(results) for part in parts), *results.problems, sep="\n\n")
         plots.draw(results, out)
         print(f"\nThe plots are in {out}.\n")
+    if results.workers:
+        print(tables.workers_details(results), tables.workers(results), *results.workers.problems, sep="\n\n")
     if results.tpcc:
         print(tables.tpcc_details(results), tables.tpcc(results), *results.tpcc.problems, sep="\n\n")
 
@@ -142,6 +145,16 @@ def run_links(data: Path) -> NoReturn:
     sys.exit(1 if problems else 0)
 
 
+def run_sharing(checkout: Path | None, scale: float, windows: int, data: Path) -> NoReturn:
+    others = click.get_current_context().params.keys() - {"shared_rows", "checkout", "scale", "windows", "data"}
+    refuse_options(others, "--sharing has its own systems and loads, and only prints a table.")
+    if checkout is None:
+        raise click.UsageError("--sharing compares two checkouts. Name the other one with --checkout.")
+    data.mkdir(parents=True, exist_ok=True)
+    print(asyncio.run(sharing.compare(checkout.resolve(), scale, windows, data)))
+    sys.exit(0)
+
+
 @click.command(
     epilog="""\b
 Examples:
@@ -151,7 +164,9 @@ Examples:
   make peers ARGS="--tpcc --publish"
   make peers ARGS="--tpcc alone,1 --scale 0.1"
   make peers ARGS="--loads long --long 60"
-  make peers ARGS="--systems workers,postgresql-workers"
+  make peers ARGS="--workers --publish"
+  make peers ARGS="--workers lone,requests --scale 0.1"
+  make peers ARGS="--sharing --checkout ../before"
   make peers ARGS="--systems asyncio,uvloop,dragonboat --loads 1,1000"
   make peers ARGS="--checkout ../before --systems asyncio,other-asyncio"
   make peers ARGS="--option tuning.window=16 --systems uvloop,tuned-uvloop"
@@ -164,6 +179,10 @@ Examples:
 @click.option("--links", is_flag=True, help="Measure only distance and thin links, beside etcd. Takes only --data.")
 @click.option("--tpcc", is_flag=False, flag_value=",".join(TPCC_PARTS), metavar="[A,B]",
               help="Measure only TPC-C, or some of its parts: alone (beside sqlite3), 1 and 4 (warehouses).")  # fmt: skip
+@click.option("--workers", is_flag=False, flag_value=",".join(MIXES), metavar="[A,B]",
+              help=f"Measure only the workers beside PostgreSQL, or some of their loads: {', '.join(MIXES)}.")  # fmt: skip
+@click.option("--sharing", "shared_rows", is_flag=True,
+              help="Measure only the costs of a node that shares its rows, beside those of --checkout.")  # fmt: skip
 @click.option("--scale", type=click.FloatRange(0.001, 1), default=1, show_default=True,
               help="Size of a warehouse, and of the table of the workers.")  # fmt: skip
 @click.option("--checkout", type=click.Path(exists=True, file_okay=False, path_type=Path),
@@ -185,6 +204,8 @@ def main(
     publish: bool,
     links: bool,
     tpcc: str | None,
+    workers: str | None,
+    shared_rows: bool,
     scale: float,
     windows: int,
     seconds: float,
@@ -199,23 +220,33 @@ def main(
     try:
         if links:
             run_links(data)
+        if shared_rows:
+            run_sharing(chosen["checkout"], scale, windows, data)
         out.mkdir(parents=True, exist_ok=True)
         if show:
             results = msgspec.json.decode(show.read(), type=Results)
         else:
             data.mkdir(parents=True, exist_ok=True)
             file = out / "results.json"
+            everything = not (tpcc or workers or any(chosen.values()))
             if tpcc:
                 refuse_options(chosen, "--tpcc has its own systems and loads.")
+            if workers:
+                refuse_options(chosen.keys() - {"checkout"}, "--workers has its own systems and loads.")
+            if tpcc or workers:
                 results = new_results(seconds)
             else:
-                results = Run(select(**chosen), windows, seconds, warmup, long, scale, data, file).measure()
-            if not any(chosen.values()):
+                results = Run(select(**chosen), windows, seconds, warmup, long, data, file).measure()
+            if workers or everything:
+                mixes = pick("--workers", workers, MIXES)
+                results.workers = WorkerRun(mixes, chosen["checkout"], scale, windows, seconds, warmup, data).measure()
+                results.save(file)
+            if tpcc or everything:
                 results.tpcc = TpccRun(pick("--tpcc", tpcc, TPCC_PARTS), scale, windows, seconds, data).measure()
                 results.save(file)
     except msgspec.DecodeError as error:
         raise click.BadParameter(f"{show.name} has no results of this command: {error}", param_hint="--show") from None
-    except (Missing, OSError) as error:
+    except (BenchFailed, Missing, OSError) as error:
         raise click.ClickException(str(error)) from None
     except KeyboardInterrupt:
         sys.exit(130)
@@ -224,7 +255,7 @@ def main(
     report(results, out)
     if publish:
         write_documents(results)
-    sys.exit(1 if results.problems or (results.tpcc and results.tpcc.problems) else 0)
+    sys.exit(1 if any(part and part.problems for part in (results, results.tpcc, results.workers)) else 0)
 
 
 if __name__ == "__main__":

@@ -30,6 +30,8 @@ from .results import median
 
 NODES = 3
 LONGEST_LINE_BYTES = 64 << 20
+#: A cluster rests if it takes less than this share of a core for so many seconds.
+REST_SHARE, REST_SECONDS = 0.25, 0.1
 
 
 def addresses() -> dict[int, str]:
@@ -103,6 +105,15 @@ class Cluster:
             except psutil.NoSuchProcess as error:
                 raise BenchFailed(f"the process {error.pid} of a node has ended") from None
         return seconds, largest / 1e6
+
+    async def rest(self) -> float:
+        """Waits for the end of background work, such as a checkpoint. Returns the processor seconds of all processes."""
+        after, _ = self.usage()
+        while True:
+            await asyncio.sleep(REST_SECONDS)
+            before, (after, _) = after, self.usage()
+            if after - before < REST_SHARE * REST_SECONDS:
+                return after
 
 
 async def kill(process: asyncio.subprocess.Process) -> None:

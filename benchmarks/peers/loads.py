@@ -1,6 +1,7 @@
 """The loads. A cluster gets them in this order, so large values have no effect on the figures of small ones."""
 
 from dataclasses import dataclass
+from typing import Any, Literal
 
 
 @dataclass(frozen=True)
@@ -17,20 +18,7 @@ class Load:
     """Whether the callers use a client in another process."""
     groups: int = 0
     """The number of named groups that share the callers. 0: they use the first group."""
-    rows: int = 0
-    """If set, each caller is a process of ``harness.orders``, and the table has so many rows."""
-    threads: bool = False
-    """Whether those processes use blocking calls."""
-    lease: bool = False
-    """Whether they read by lease."""
-    disk_delay_us: int = 0
-    """How much longer each durable write of their servers takes."""
-    checkpoint: bool = False
-    """Whether the nodes make checkpoints throughout the window, one node at a time."""
 
-
-#: A volume in a cloud needs about so much longer for a durable write than a local disk.
-CLOUD_DELAY_US = 1000
 
 LOADS = {
     "1": Load("1 call in flight, 100 bytes", 1),
@@ -50,15 +38,6 @@ LOADS = {
     "groups1000": Load("1,000 calls in flight in 1,000 groups", 1000, groups=1000),
     "web1": Load("bookings over HTTP, 1 connection", 1),
     "web64": Load("bookings over HTTP, 64 connections", 64),
-    "workers": Load("8 worker processes, asyncio", 8, rows=1_000_000),
-    "workers-sync": Load("8 worker processes, blocking calls", 8, rows=1_000_000, threads=True),
-    "workers-lease": Load("8 worker processes, reads by lease", 8, rows=1_000_000, lease=True),
-    "workers-slow": Load("8 worker processes, syncs + 1 ms", 8, rows=1_000_000, disk_delay_us=CLOUD_DELAY_US),
-    "workers-slow-lease": Load(
-        "8 worker processes, syncs + 1 ms, reads by lease", 8, rows=1_000_000, lease=True, disk_delay_us=CLOUD_DELAY_US
-    ),
-    "workers-checkpoint": Load("8 worker processes, during a checkpoint", 8, rows=1_000_000, checkpoint=True),
-    "workers-tls": Load("8 worker processes, with TLS", 8, rows=1_000_000),
     "long": Load("1,000 calls in flight for minutes, with checkpoints", 1000),
     "set1": Load("SET, 1 connection", 1, pipeline=1),
     "set50": Load("SET, 50 connections", 50, pipeline=1),
@@ -69,9 +48,6 @@ SMALL = ("1", "10", "100", "1000")
 CALLS = (*SMALL, "1k", "16k", "256k")
 GROUPS = tuple(name for name, load in LOADS.items() if load.groups)
 WEB = ("web1", "web64")
-#: The loads of the workers that PostgreSQL gets, too, and those that only this library gets.
-WORKERS = ("workers", "workers-sync", "workers-slow")
-OWN_WORKERS = ("workers-lease", "workers-slow-lease", "workers-checkpoint")
 #: This load runs only once, after all rounds, on a cluster of its own.
 LONG = "long"
 
@@ -79,3 +55,57 @@ LONG = "long"
 ALONE, WAREHOUSES = "alone", ("1", "4")
 #: The numbers of callers in TPC-C, by system. The load with 4 warehouses and 16 callers has the name "4x16".
 TPCC_CALLERS = {"client": (1, 4, 16, 64), "postgresql": (1, 4, 16, 64), "node": (1, 64)}
+
+
+@dataclass(frozen=True)
+class Mix:
+    """The load of each worker process; see ``harness.order_worker``."""
+
+    reads: float = 0.9
+    """Their share of the calls."""
+    tasks: int = 1
+    blocking: bool = False
+    request_reads: int = 1
+    """If more than 1, so many reads share a ``paxos.request()``."""
+    lease: bool = False
+    """Whether the voters share leases, and the workers read by them."""
+    reports: bool = False
+    """Whether one more worker runs slow queries."""
+    checkpoints: bool = False
+    """Whether the nodes make checkpoints throughout the window, one node at a time."""
+    disk_delay_us: int = 0
+    """How much longer each durable write of the servers takes."""
+    network: Literal["near", "far", "tls"] = "near"
+    """near: Unix sockets and loopback. far: the same with a delay between the machines. tls: TCP with TLS everywhere."""
+    peer: str = ""
+    """The load in which PostgreSQL does the same work, if that is another one."""
+
+
+WORKERS, WORKER_ROWS = 8, 1_000_000
+#: A volume in a cloud needs about so much longer for a durable write than a local disk.
+CLOUD_DELAY_US = 1000
+#: The round trip between two machines, as between the zones of a cloud.
+FAR_ROUND_TRIP_US = 1000
+
+
+def _mixes(suffix: str, words: str, **setting: Any) -> dict[str, tuple[str, Mix]]:
+    lone = f"lone{suffix}"
+    return {
+        f"requests{suffix}": (f"90 % reads, five in a request{words}", Mix(request_reads=5, peer=lone, **setting)),
+        lone: (f"90 % lone reads{words}", Mix(**setting)),
+        f"leases{suffix}": (f"90 % reads, shared leases{words}", Mix(lease=True, peer=lone, **setting)),
+        f"half{suffix}": (f"50 % reads{words}", Mix(0.5, **setting)),
+    }
+
+
+#: The loads of the workers, with their titles. Each runs next to its peer.
+MIXES = {
+    **_mixes("", ""),
+    "checkpoints": ("50 % reads, during checkpoints", Mix(0.5, checkpoints=True, peer="half")),
+    "tasks": ("90 % reads, four tasks in each worker", Mix(tasks=4)),
+    "blocking": ("90 % reads, blocking calls", Mix(blocking=True)),
+    "reports": ("90 % reads, beside slow queries", Mix(reports=True)),
+    **_mixes("-slow", "; slow disk", disk_delay_us=CLOUD_DELAY_US),
+    **_mixes("-far", "; 1 ms apart", network="far"),
+    "tls": ("50 % reads, all over TLS", Mix(0.5, network="tls", peer="half")),
+}

@@ -17,6 +17,15 @@ NOT_ROOT = (
 )
 
 
+def syncs_statement(version: int) -> str:
+    """Returns the statement that counts the syncs of a server's log, from version 15 on."""
+    return (
+        "select wal_sync from pg_stat_wal"
+        if version < 18
+        else "select sum(fsyncs) from pg_stat_io where object = 'wal'"
+    )
+
+
 class PostgreSQL(Cluster):
     """A primary and two standbys, on the ports 1 to 3. They have no passwords, so they use sockets in a private folder."""
 

@@ -77,11 +77,18 @@ def library(checkout: Path) -> Program:
     return _python(checkout, f"{generator}; runpy.run_module('paxos.cli.bench_worker', run_name='__main__')")
 
 
-def harness(checkout: Path) -> Program:
-    """The nodes of the benchmarks, which can also call ``execute``."""
+def harness(checkout: Path, module: str = "harness.worker") -> Program:
+    """The nodes of the benchmarks, which can also call ``execute``. Or another module, which can import ``harness``."""
     return _python(
-        checkout, f"sys.path.append({str(HERE.parent)!r}); runpy.run_module('harness.worker', run_name='__main__')"
+        checkout, f"sys.path.append({str(HERE.parent)!r}); runpy.run_module({module!r}, run_name='__main__')"
     )
+
+
+def distance() -> list[str]:
+    BUILD.mkdir(parents=True, exist_ok=True)
+    source, program = HERE.parent / "harness/distance.c", BUILD / "distance"
+    output("cc", "-std=gnu23", "-O2", "-Wall", "-Wextra", "-Werror", "-o", str(program), str(source))
+    return [str(program)]
 
 
 def service(checkout: Path, uvloop: bool) -> Program:

@@ -41,7 +41,7 @@ class Results(msgspec.Struct):
     tpcc: Results | None = None
     """TPC-C can be measured and published alone, so it has its own date and conditions."""
     workers: Results | None = None
-    """So can the worker processes. Only the published file has them here, and not in ``systems``."""
+    """So can the worker processes."""
 
     def save(self, path: Path) -> None:
         path.write_bytes(msgspec.json.encode(self) + b"\n")

@@ -7,7 +7,7 @@ import os
 import platform
 import tempfile
 import time
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 
 from rich.console import Console
@@ -64,23 +64,18 @@ def add_floor(results: Results, data: Path) -> None:
 
 @dataclass
 class Run:
-    """A run of ``windows`` rounds. The results go to ``file`` after each round. The long run of ``long`` seconds follows.
-
-    ``scale`` shrinks the table of the workers.
-    """
+    """A run of ``windows`` rounds. The results go to ``file`` after each round. The long run of ``long`` seconds follows."""
 
     systems: dict[str, System]
     windows: int
     seconds: float
     warmup: float
     long: float
-    scale: float
     data: Path
     file: Path
 
     def measure(self) -> Results:
         self._results = new_results(self.seconds)
-        self._results.scale = self.scale
         self._commands = {}
         for name, system in self.systems.items():
             try:
@@ -145,8 +140,7 @@ class Run:
             for load in loads:
                 step = f"the load {load}"
                 measure, seconds = (cluster.long_run, self.long) if load == LONG else (cluster.window, self.seconds)
-                scaled = replace(LOADS[load], rows=round(LOADS[load].rows * self.scale))
-                self._results.systems[name].add(load, await measure(scaled, seconds, self.warmup))
+                self._results.systems[name].add(load, await measure(LOADS[load], seconds, self.warmup))
         except (BenchFailed, OSError) as error:
             console.print(cluster.tail())
             self._problem(f"{name} failed in round {self._results.rounds + 1}, at {step}: {error}")

@@ -7,9 +7,8 @@ from pathlib import Path
 
 from . import programs
 from .clusters import Cluster, Embedded, Harness, Redis, Service, Sharded
-from .loads import CALLS, GROUPS, LONG, OWN_WORKERS, SETS, SMALL, WEB, WORKERS
+from .loads import CALLS, GROUPS, LONG, SETS, SMALL, WEB
 from .web import WebNodes, WebPostgreSQL
-from .workers import WorkerNodes, WorkerPostgreSQL
 
 
 @dataclass(frozen=True)
@@ -47,19 +46,12 @@ def ours(name: str, checkout: Path, options: Mapping[str, object]) -> dict[str, 
     systems[f"{prefix}threads"] = harness("propose(bytes), threads", ("threads",), typed=False, threads=True)
     nodes = partial(programs.harness, checkout)
     systems[f"{prefix}web"] = System(f"{title}, FastAPI", nodes, partial(WebNodes, **options), WEB)
-    systems[f"{prefix}workers"] = System(
-        f"{title}, workers", nodes, partial(WorkerNodes, **options), (*WORKERS, *OWN_WORKERS)
-    )
-    systems[f"{prefix}workers-tls"] = System(
-        f"{title}, workers with TLS", nodes, partial(WorkerNodes, tls=True, **options), ("workers-tls",)
-    )
     return systems
 
 
 DRAGONBOAT = partial(programs.go, "dragonboat", "github.com/lni/dragonboat/v4")
 PEERS = {
     "postgresql": System("PostgreSQL, FastAPI", programs.postgresql, WebPostgreSQL, WEB),
-    "postgresql-workers": System("PostgreSQL, workers", programs.postgresql, WorkerPostgreSQL, WORKERS),
     "dragonboat": System("dragonboat", DRAGONBOAT, Embedded, CALLS),
     "dragonboat-groups": System("dragonboat, many groups", DRAGONBOAT, Sharded, ("groups100", "groups1000")),
     "etcd": System("etcd, embedded", partial(programs.go, "etcd", "go.etcd.io/etcd/server/v3"), Embedded, CALLS),

@@ -3,10 +3,11 @@
 import itertools
 import math
 import re
+from collections.abc import Iterable, Mapping
 
 from harness.load import SLOW, SLOW_CALL
 
-from .loads import ALONE, LOADS, LONG, TPCC_CALLERS, WAREHOUSES
+from .loads import ALONE, LOADS, LONG, MIXES, TPCC_CALLERS, WAREHOUSES, WORKER_ROWS
 from .results import Measured, Results, median
 
 TIMES = "\N{MULTIPLICATION SIGN}"
@@ -28,18 +29,12 @@ SERVICES = (
     ("web1", "web", "postgresql"),
     ("web64", "web", "postgresql"),
 )
-#: The rows of the workers. Each has a title, a system with its load, and the disk.
-WORKER_ROWS = (
-    ("this library", "workers", "workers", "local"),
-    ("this library, reads by lease", "workers", "workers-lease", "local"),
-    ("PostgreSQL, two standbys", "postgresql-workers", "workers", "local"),
-    ("this library", "workers", "workers-slow", "+ 1 ms"),
-    ("this library, reads by lease", "workers", "workers-slow-lease", "+ 1 ms"),
-    ("PostgreSQL, two standbys", "postgresql-workers", "workers-slow", "+ 1 ms"),
-)
+#: The loads of the workers that the README shows.
+WORKERS_SUMMARY = ("requests", "leases", "lone", "half", "half-slow", "requests-far", "lone-far")
 #: All systems, each with a load, that the table of calls needs.
 CALL_WINDOWS = {window for row in CALL_RATIOS for window in row[1:3]}
 YARDSTICKS = {"asyncio": "`propose(bytes)`", "threads": "`propose(bytes)`", "execute": "`execute`"}
+NO_WORKERS = "These results have no run of the workers."
 NO_TPCC = "These results have no run of TPC-C."
 
 
@@ -144,32 +139,51 @@ def summary(results: Results) -> str:
     return table([["system", *columns], *rows])
 
 
+def _beside_postgresql(results: Results, loads: Iterable[str], columns: Mapping[str, tuple[str, float]]) -> str:
+    """A cell of ``columns`` has our figure, and then that of PostgreSQL."""
+    if not (run := results.workers):
+        return NO_WORKERS
+    rows = [["8 worker processes", "calls/s", "PostgreSQL", "ratio", *columns]]
+    for load in loads:
+        title, mix = MIXES[load]
+        both = ("workers", load), ("postgresql-workers", mix.peer or load)
+        ours, theirs = (measured(run, *each) for each in both)
+        cells = [
+            "; ".join(number(factor * measured(run, *each, name)) for each in both) for name, factor in columns.values()
+        ]
+        rows.append([title, number(ours), number(theirs), ratio(ours, theirs), *cells])
+    return table(rows)
+
+
 def workers(results: Results) -> str:
-    run = results.workers or results
-    columns = {
-        "calls/s": "values_per_s", "read: p50 ms": "read_p50_ms", "read: p99 ms": "read_p99_ms",
-        "write: p50 ms": "write_p50_ms", "write: p99 ms": "write_p99_ms",
-    }  # fmt: skip
-    rows = [["8 worker processes, each with one call", "sync", *columns]]
-    for title, system, load, disk in WORKER_ROWS:
-        rows.append([title, disk, *(number(measured(run, system, load, figure)) for figure in columns.values())])
-    return table(rows, texts=2)
+    columns = {"read: p50 µs": ("read_p50_ms", 1000), "write: p99 ms": ("write_p99_ms", 1)}
+    return _beside_postgresql(results, MIXES, columns)
 
 
 def workers_summary(results: Results) -> str:
-    run = results.workers or results
-    cells: dict[str, list[str]] = {}
-    for title, system, load, _ in WORKER_ROWS:
-        cells.setdefault(title, []).extend(
-            number(measured(run, system, load, each)) for each in ("values_per_s", "read_p50_ms")
-        )
-    head = ["system", "calls/s", "read: p50 ms", "slow disk: calls/s", "read: p50 ms"]
-    return table([head, *([title, *figures] for title, figures in cells.items())])
+    return _beside_postgresql(results, WORKERS_SUMMARY, {})
 
 
 def workers_details(results: Results) -> str:
-    run = results.workers or results
-    return "\n\n".join(part(run) for part in (details, conditions, versions))
+    if not (run := results.workers):
+        return NO_WORKERS
+    columns = {
+        "read: p99 ms": ("read_p99_ms", 1), "write: p50 ms": ("write_p50_ms", 1), "processor µs": ("cpu_s", 10),
+        "local reads, %": ("local_share", 100), "round trips": ("rtts_per_value", 1), "syncs": ("syncs_per_value", 1),
+        "messages": ("messages_per_call", 1),
+    }  # fmt: skip
+    rows = [["load", "system", "calls/s", "slowest", "fastest", *columns]]
+    for load, system in itertools.product(MIXES, run.systems.values()):
+        if rates := system.all(load):
+            figures = [median(rates), min(rates), max(rates)]
+            figures += [factor * system.median(load, figure) for figure, factor in columns.values()]
+            rows.append([f"`{load}`", system.title, *map(number, figures)])
+    used = ", ".join(f"{system.title} {system.version}" for system in run.systems.values())
+    return (
+        f"{table(rows, texts=2)}\n\n{conditions(run)}\n"
+        f"The table had {round(run.scale * WORKER_ROWS):,} rows. The versions were: {used}.\n"
+        f"The load average of the machine was {number(median(run.load_average))}, with the benchmark itself."
+    )
 
 
 def floor(results: Results) -> str:

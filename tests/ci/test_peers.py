@@ -20,13 +20,15 @@ pytestmark = pytest.mark.slow
 
 
 def peers(folder: Path, *arguments: str, **environment: str) -> subprocess.CompletedProcess[str]:
-    short = ["--windows=1", "--seconds=0.1", "--warmup=0", f"--data={folder}", f"--out={folder}"]
+    short = ["--windows=1", f"--data={folder}"]
+    if "--sharing" not in arguments:
+        short += ["--seconds=0.1", "--warmup=0", f"--out={folder}"]
     return subprocess.run(
         [sys.executable, "-m", "peers", *short, *arguments],
         env={**os.environ, "PYTHONPATH": f"{TOP}:{TOP}/benchmarks:{TOP}/tests/support", **environment},
         capture_output=True,
         text=True,
-        timeout=120,
+        timeout=240,
         check=False,
     )
 
@@ -48,23 +50,23 @@ def test_a_page_gets_medians_with_two_digits(monkeypatch: pytest.MonkeyPatch) ->
 def test_the_workers_and_the_floor_have_their_own_figures(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.syspath_prepend(TOP / "benchmarks")
     tables = importlib.import_module("peers.tables")
-    results = tables.Results("", "", 1, task_us=[9, 5.2, 1])
-    latencies = {"read_p50_ms": 1, "read_p99_ms": 2, "write_p50_ms": 4, "write_p99_ms": 12}
+    run = tables.Results("", "", 1)
+    results = tables.Results("", "", 1, task_us=[9, 5.2, 1], workers=run)
     for name, rates in {
-        "workers": {"workers": 1700, "workers-lease": 1800, "workers-slow": 700, "workers-slow-lease": 800},
-        "postgresql-workers": {"workers": 2900, "workers-slow": 900},
+        "workers": {"requests": 6000, "lone": 3600, "half-slow": 700},
+        "postgresql-workers": {"lone": 3000, "half-slow": 1400},
         "execute": {"1000": 125_000},
         "dragonboat": {"1000": 100_000},
     }.items():
-        windows = {load: [{"values_per_s": rate, **latencies}] for load, rate in rates.items()}
-        results.systems[name] = tables.Measured(name, "", windows)
-    words = " ".join(
-        tables.fill("<!-- peers: workers --><!-- end --><!-- peers: floor --><!-- end -->", results).split()
-    )
-    assert "this library | local | 1,700 | 1.0 | 2.0 | 4.0 | 12 |" in words
-    for row in "lease | local | 1,800", "standbys | local | 2,900", "library | + 1 ms | 700", "lease | + 1 ms | 800":
-        assert row in words
-    assert "PostgreSQL, two standbys | + 1 ms | 900 |" in words
+        windows = {
+            load: [{"values_per_s": rate, "read_p50_ms": 60 / rate, "write_p99_ms": 12}] for load, rate in rates.items()
+        }
+        (run if "workers" in name else results).systems[name] = tables.Measured(name, "", windows)
+    page = tables.fill("<!-- peers: workers --><!-- end --><!-- peers: floor --><!-- end -->", results)
+    words = " ".join(page.replace(tables.TIMES, "x").split())
+    assert "five in a request | 6,000 | 3,000 | 2.0 x | 10; 20 | 12; 12 |" in words
+    assert "90 % lone reads | 3,600 | 3,000 | 1.2 x |" in words
+    assert "50 % reads; slow disk | 700 | 1,400 | 0.5 x |" in words
     assert "every 8.0 µs, and dragonboat every 10 µs" in words
     assert "5.2 µs in asyncio" in words
 
@@ -104,24 +106,28 @@ def test_each_load_of_the_harness_runs(tmp_path: Path) -> None:
 @pytest.mark.programs
 @pytest.mark.processes
 def test_workers_run_beside_postgresql(tmp_path: Path) -> None:
-    done = peers(tmp_path, "--systems=workers,workers-tls,postgresql-workers", "--scale=0.001")
+    loads = ["requests", "leases", "checkpoints", "tasks", "blocking", "reports", "half-slow", "lone-far", "tls"]
+    done = peers(tmp_path, f"--workers={','.join(loads)}", "--scale=0.001")
     assert done.returncode == 0, done.stderr
-    systems = json.loads((tmp_path / "results.json").read_text())["systems"]
-    assert {name: list(system["windows"]) for name, system in systems.items()} == {
-        "workers": [
-            "workers",
-            "workers-sync",
-            "workers-lease",
-            "workers-slow",
-            "workers-slow-lease",
-            "workers-checkpoint",
-        ],
-        "workers-tls": ["workers-tls"],
-        "postgresql-workers": ["workers", "workers-sync", "workers-slow"],
-    }
+    systems = json.loads((tmp_path / "results.json").read_text())["workers"]["systems"]
+    ours, theirs = ({load: found for load, (found,) in each["windows"].items()} for each in systems.values())
+    assert list(ours) == loads
+    assert list(theirs) == ["lone", "half", "tasks", "blocking", "reports", "half-slow", "lone-far"]
     # A sleep is never too short. A standby of PostgreSQL syncs after the primary, so a write waits for two delays.
-    assert systems["workers"]["windows"]["workers-slow"][0]["write_p50_ms"] >= 1
-    assert systems["postgresql-workers"]["windows"]["workers-slow"][0]["write_p50_ms"] >= 2
+    assert ours["half-slow"]["write_p50_ms"] >= 1
+    assert theirs["half-slow"]["write_p50_ms"] >= 2
+    assert ours["lone-far"]["read_p50_ms"] >= 1
+    assert ours["requests"].keys() >= {"rtts_per_value", "syncs_per_value", "local_share"}
+    assert ours["tls"]["local_share"] == 0
+
+
+@pytest.mark.programs
+@pytest.mark.processes
+def test_the_costs_of_sharing_are_compared_with_another_checkout(tmp_path: Path) -> None:
+    done = peers(tmp_path, "--sharing", f"--checkout={TOP}", "--scale=0.002")
+    assert done.returncode == 0, done.stderr
+    assert "2,000 rows: resident MB" in done.stdout
+    assert "2 groups: one of many writes" in done.stdout
 
 
 @pytest.mark.programs

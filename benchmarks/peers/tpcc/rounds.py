@@ -31,20 +31,8 @@ from .workload import Workload
 Servers = OnTables | OnPostgreSQL
 #: Both clusters must give the same results for so many calls.
 COMPARED_CALLS = 300
-#: A cluster rests if it takes less than this share of a core for so many seconds.
-REST_SHARE, REST_SECONDS = 0.25, 0.1
 #: The errors that end one part of the run.
 FAILURES = (BenchFailed, programs.Missing, OSError, paxos.PaxosError, asyncpg.PostgresError, asyncpg.InterfaceError)
-
-
-async def rest(servers: Servers) -> float:
-    """Waits for the end of background work, such as a checkpoint. Returns the processor seconds of the servers."""
-    after, _ = servers.usage()
-    while True:
-        await asyncio.sleep(REST_SECONDS)
-        before, (after, _) = after, servers.usage()
-        if after - before < REST_SHARE * REST_SECONDS:
-            return after
 
 
 async def window(servers: Servers, system: str, count: int, seconds: float, **workload: Any) -> dict[str, float]:
@@ -58,7 +46,7 @@ async def window(servers: Servers, system: str, count: int, seconds: float, **wo
             found = await run(callers, seconds, **workload)
         await servers.catch_up()
         seconds, own = time.perf_counter() - began, time.process_time() - own
-        used = await rest(servers) - used + own
+        used = await servers.rest() - used + own
         grown = await servers.counters() - counted
     servers.acknowledged.orders += found.pop("orders")
     servers.acknowledged.paid += found.pop("paid")

@@ -15,7 +15,7 @@ from paxos.cli.bench import STEP_SECONDS, BenchFailed
 
 from ..clusters import NODES, Harness
 from ..loads import TPCC_CALLERS
-from ..postgresql import PostgreSQL
+from ..postgresql import PostgreSQL, syncs_statement
 from .callers import Caller, call_tables, run_at_node
 from .checks import Acknowledged, Audited
 from .schema import AFTER_LOAD, AUDIT, TABLES, records
@@ -157,8 +157,7 @@ class OnPostgreSQL(PostgreSQL):
             return Counter()
         for connection in self._connections:
             await connection.execute("select pg_stat_force_next_flush()")
-        old, new = "select wal_sync from pg_stat_wal", "select sum(fsyncs) from pg_stat_io where object = 'wal'"
-        return Counter(syncs=int(await self._db.fetchval(old if self._version < 18 else new)))
+        return Counter(syncs=int(await self._db.fetchval(syncs_statement(self._version))))
 
     async def audits(self, work: Workload) -> list[Any]:
         standbys = await self._db.fetchval("select count(*) from pg_stat_replication where sync_state = 'quorum'")
