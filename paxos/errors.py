@@ -167,7 +167,8 @@ class UnknownGroup(Refused, LookupError):
 class Fenced(Refused):
     """The proposal was not executed, and never will be, because ``abandon()`` has settled its key, or the value was skipped.
 
-    To have the value executed, execute it under another key.
+    To have the value executed, execute it under another key. The job of ``run_on_leader`` also gets this error, if it writes
+    after its node has lost the leadership.
     """
 
 

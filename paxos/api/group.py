@@ -701,6 +701,10 @@ class SyncGroup(Unpicklable):
     on_leader_change = unchanged(Group.on_leader_change)
 
 
+def parts_of(group: Group | SyncGroup) -> tuple[GroupCalls, Waiter]:
+    return group._calls, group._waiter
+
+
 class SyncFirstGroup(SyncGroup):
     """Like :class:`FirstGroup`, for programs with threads."""
 

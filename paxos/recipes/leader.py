@@ -4,20 +4,43 @@ import asyncio
 import inspect
 import threading
 from collections.abc import Callable, Coroutine
-from typing import Any, overload
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, overload
 
-from paxos import ConfigError, Context, Group, Leader, NodeClosed, PaxosError, Refused, SyncGroup
+from paxos import (
+    ConfigError,
+    Context,
+    Group,
+    Leader,
+    NodeClosed,
+    OutcomeUnknown,
+    PartialOutcome,
+    PaxosError,
+    Refused,
+    SyncGroup,
+)
 from paxos.machine.inspection import signature_of
 from paxos.recipes.handle import AnyGroup
-from paxos.recipes.loop_or_thread import WATCH_SECONDS, finish, runner_for
+from paxos.recipes.loop_or_thread import WATCH_SECONDS, Runner, finish, runner_for
+
+if TYPE_CHECKING:
+    from paxos.api.leading import Tenure
 
 
 @overload
 def run_on_leader[T](
-    node: Group, job: Callable[[int], Coroutine[Any, Any, T]], *, lease: float = 2.0
+    node: Group,
+    job: Callable[[int], Coroutine[Any, Any, T]] | Callable[[int, Group], Coroutine[Any, Any, T]],
+    *,
+    lease: float = 2.0,
 ) -> Coroutine[Any, Any, T | None]: ...
 @overload
-def run_on_leader[T](node: SyncGroup, job: Callable[[int, threading.Event], T], *, lease: float = 2.0) -> T | None: ...
+def run_on_leader[T](
+    node: SyncGroup,
+    job: Callable[[int, threading.Event], T] | Callable[[int, threading.Event, SyncGroup], T],
+    *,
+    lease: float = 2.0,
+) -> T | None: ...
 def run_on_leader(node: AnyGroup, job: Callable[..., Any], *, lease: float = 2.0) -> Any:
     """Runs a job while this node is the leader. Call this function on every node. With asyncio, await it.
 
@@ -28,6 +51,10 @@ def run_on_leader(node: AnyGroup, job: Callable[..., Any], *, lease: float = 2.0
     A new leader waits for ``lease`` before it begins. So the jobs of two nodes never overlap, on these conditions: all nodes
     use the same ``lease``, the job ends within half of ``lease`` after it was stopped, and neither the process nor its
     event loop stalls in the meantime. If you cannot be sure of that, let the job send its fencing token with each request.
+
+    A job with a further parameter ``group`` gets a handle of the group for its writes. None of them is applied after the next
+    job has begun, whatever the clocks and the threads do. If this node no longer leads, they raise :exc:`~paxos.Fenced`. A write
+    that is not chosen within ``lease`` expires. The job may let these errors pass: after a lost leadership, they only stop it.
 
     Returns the job's result if the job ends by itself, or None after the node was closed. If the job raises an exception, so
     does this function. Then the job does not run on any other node until there is another leader.
@@ -41,13 +68,14 @@ def run_on_leader(node: AnyGroup, job: Callable[..., Any], *, lease: float = 2.0
         raise TypeError(
             f"run_on_leader() takes a paxos.Node, a paxos.SyncNode or one of their groups, not {node!r:.80}"
         )
-    _check_job(job, isinstance(node, SyncGroup))
+    writes = _takes_group(job, isinstance(node, SyncGroup))
     if isinstance(lease, bool) or not isinstance(lease, int | float) or not 0 < lease <= 86400:
         raise ConfigError(f"lease={lease!r:.80} must be a number of seconds above 0, and at most a day")
-    return _run(node, job, lease) if isinstance(node, Group) else finish(_run(node, job, lease))
+    work = _run(node, job, lease, writes)
+    return work if isinstance(node, Group) else finish(work)
 
 
-def _check_job(job: object, threads: bool) -> None:
+def _takes_group(job: object, threads: bool) -> bool:
     """Checks the job's signature early. A wrong job would otherwise fail only when this node becomes the leader."""
     wanted = "def job(token, stop)" if threads else "async def job(token)"
     if not callable(job):
@@ -55,33 +83,55 @@ def _check_job(job: object, threads: bool) -> None:
             job.close()
         raise TypeError(f"run_on_leader() calls `{wanted}` itself, so give it the function, not {job!r:.80}")
     try:
-        signature_of(job).bind(*range(2 if threads else 1))
-    except TypeError:
-        fits = False
+        signature = signature_of(job)
     except ValueError:  # a compiled function may have no signature
-        fits = True
-    else:
-        fits = not (threads and inspect.iscoroutinefunction(job))
-    if not fits:
-        raise TypeError(
-            f"with {'threads' if threads else 'asyncio'}, run_on_leader() takes `{wanted}`, not {job!r:.80}"
-        )
+        return False
+    if not (threads and inspect.iscoroutinefunction(job)):
+        for more in {}, {"group": None}:
+            with suppress(TypeError):
+                signature.bind(*range(2 if threads else 1), **more)
+                return bool(more)
+    raise TypeError(
+        f"with {'threads' if threads else 'asyncio'}, run_on_leader() takes `{wanted}`, which may also have the parameter "
+        f"`group`, not {job!r:.80}"
+    )
 
 
-async def _run(node: AnyGroup, job: Callable[..., Any], lease: float) -> Any:
+async def _run(node: AnyGroup, job: Callable[..., Any], lease: float, writes: bool) -> Any:
+    from paxos.api.leading import Tenure  # lazy: a client loads no code of a node
+
     runner = runner_for(node)
     waited_for: Leader | None = None
     try:
         await runner.result(node.wait_ready())  # another node may have made the group just now
         while (leader := await _wait_until_leader(node)) is not None:
-            if leader.version > 1 and leader != waited_for:
+            tenure = Tenure(node, leader, lease) if writes else None
+            if tenure is not None and (leader.version > 1 or waited_for is not None):
+                if not await _outlast_writes(tenure, runner, lease):
+                    continue
+            elif leader.version > 1 and leader != waited_for:
                 await runner.sleep(lease)  # the job of an earlier leader may not have ended yet
             waited_for = leader
-            if (ended := await _Term(node, leader, lease).lead(job)) is not None:
+            if (ended := await _Term(node, leader, lease, tenure).lead(job)) is not None:
                 return ended[0]
     except NodeClosed:
         return None
     return None
+
+
+async def _outlast_writes(tenure: Tenure, runner: Runner, lease: float) -> bool:
+    """Waits until the log shows that all writes of earlier jobs have expired (rule 52). False: a majority did not answer."""
+    try:
+        expiry = await runner.result(tenure.logged_time()) + int(lease * 1e9)
+        await runner.sleep(lease)
+        while await runner.result(tenure.logged_time()) <= expiry:
+            await runner.sleep(lease / 64)
+    except NodeClosed:
+        raise
+    except Refused, OutcomeUnknown:
+        await runner.sleep(lease / 8)
+        return False
+    return True
 
 
 async def _wait_until_leader(node: AnyGroup) -> Leader | None:
@@ -98,8 +148,8 @@ async def _wait_until_leader(node: AnyGroup) -> Leader | None:
 class _Term:
     """One run of the job, while this node is ``leader``."""
 
-    def __init__(self, node: AnyGroup, leader: Leader, lease: float) -> None:
-        self._node, self._leader, self._lease = node, leader, lease
+    def __init__(self, node: AnyGroup, leader: Leader, lease: float, tenure: Tenure | None) -> None:
+        self._node, self._leader, self._lease, self._tenure = node, leader, lease, tenure
         self._runner = runner_for(node)
         self._until = 0.0  # the job may run until this time
         self._over = self._runner.flag()
@@ -108,7 +158,7 @@ class _Term:
 
     async def lead(self, job: Callable[..., Any]) -> tuple[Any] | None:
         """Runs the job, and returns ``(result,)``. Returns None if the job had to be stopped, or did not begin."""
-        runner, node = self._runner, self._node
+        runner, node, tenure = self._runner, self._node, self._tenure
         forget = node.on_leader_change(lambda now: self._stop() if now != self._leader else None)
         try:
             runner.spawn(self._keep_confirming(), "paxos-leader")
@@ -124,9 +174,18 @@ class _Term:
             if self._stopped or runner.now() >= self._until:
                 return None
             runner.spawn(self._watch(), "paxos-leader")
-            result = job(token, stop) if isinstance(node, SyncGroup) else await self._in_task(job(token))
+            more = {} if tenure is None else {"group": tenure.handle()}
+            result = (
+                job(token, stop, **more) if isinstance(node, SyncGroup) else await self._in_task(job(token, **more))
+            )
             return None if self._stopped else (result,)
+        except Refused, OutcomeUnknown, PartialOutcome:
+            if tenure is None or (not self._stopped and tenure.leads()):
+                raise
+            return None  # a write has noticed the lost leadership first
         finally:
+            if tenure is not None:
+                tenure.end()
             self._over.set()
             forget()
 

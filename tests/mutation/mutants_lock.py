@@ -151,4 +151,28 @@ LOCK: Final[tuple[Mutant, ...]] = (
         "pass",
         hunt="test recipes/test_leader.py::test_a_leader_without_a_majority_cancels_the_job_before_another_begins",
     ),
+    Mutant(
+        "job-write-never-expires",
+        "52: the write of a job is checked only before it is sent",
+        "api/leading.py:_lifetime",
+        "return self._lease_ns",
+        "return 100 * self._lease_ns",
+        hunt="test recipes/test_leader_writes.py::test_no_write_follows_the_start_of_the_next_job",
+    ),
+    Mutant(
+        "deposed-job-writes",
+        "52: a job takes its expiry from the time of the next leader",
+        "api/leading.py:leads",
+        ' and status.role == "leader" and status.leadership == self._leadership',
+        "",
+        hunt="test recipes/test_leader_writes.py::test_a_job_that_goes_on_after_a_hand_over_is_fenced",
+    ),
+    Mutant(
+        "job-begins-before-the-expiry",
+        "52: the next job trusts its own clock",
+        "recipes/leader.py:_outlast_writes",
+        "<= expiry",
+        "< 0",
+        hunt="test recipes/test_leader_writes.py::test_a_job_begins_only_after_the_log_has_passed_a_lease",
+    ),
 )

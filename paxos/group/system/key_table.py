@@ -87,7 +87,7 @@ class KeyTable:
         self._old_expiry = 0  # the latest possible expiry of calls that began under an earlier lifetime setting
         self._store = KeyStore(RESULT_BUDGET_BYTES)
         #: Forgets the oldest keys that have expired. Each write set calls it, so it runs no Python code.
-        self.forget: Callable[[int], None] = partial(self._store.forget, Placeholder, KEYS_AT_ONCE)
+        self.forget: Callable[[int], None] = partial(self._store.forget, Placeholder, KEYS_AT_ONCE)  # type: ignore[arg-type]
         self._asked: _Asked = {}
 
     def __len__(self) -> int:

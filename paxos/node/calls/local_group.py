@@ -181,7 +181,7 @@ class LocalGroup:
         timeout: float,
     ) -> None:
         into = group.proposals.choice.of((value,), machine)
-        data, form = _encoded(group, value, into)
+        data, form = encoded(group, value, into)
         execute.execute(self._runtime, group, done, data, form, key, timeout, into)
 
     def execute_many(self, done: Completion, values: Sequence[_Value], timeout: float, machine: int | None) -> None:
@@ -189,7 +189,7 @@ class LocalGroup:
 
         def begin(group: GroupRuntime, done: Completion, left: float) -> None:
             into = group.proposals.choice.of(values, machine)
-            execute.execute_many(self._runtime, group, *_all_encoded(group, done, values, into), left, into)
+            execute.execute_many(self._runtime, group, *all_encoded(group, done, values, into), left, into)
 
         self._call(done, timeout, begin)
 
@@ -215,7 +215,7 @@ class LocalGroup:
 
         def begin(group: GroupRuntime, done: Completion, left: float) -> None:
             into = group.proposals.choice.of(values, machine)
-            group.proposals.submit_many(*_all_encoded(group, done, values, into), left, into)
+            group.proposals.submit_many(*all_encoded(group, done, values, into), left, into)
 
         self._call(done, timeout, begin)
 
@@ -392,7 +392,7 @@ def _answer_at_once(done: Completion, fact: object, timeout: float) -> None:
     done.set_result(fact)
 
 
-def _encoded(group: GroupRuntime, value: _Value, machine: int) -> tuple[bytes, Callable[[Any], object] | None]:
+def encoded(group: GroupRuntime, value: _Value, machine: int) -> tuple[bytes, Callable[[Any], object] | None]:
     """Checks a value or a command. Returns its bytes, and the function that decodes its result, if it needs one."""
     if isinstance(value, _CALLS):
         return value.data, method_for(value, group.proposals.machines.get(machine)).result
@@ -401,22 +401,22 @@ def _encoded(group: GroupRuntime, value: _Value, machine: int) -> tuple[bytes, C
     return data, None
 
 
-def _all_encoded(
+def all_encoded(
     group: GroupRuntime, done: Completion, values: Sequence[_Value], machine: int
 ) -> tuple[Completion, Sequence[bytes]]:
-    """Like :func:`_encoded`, for a list of values. Returns the completion for their results, and their bytes."""
+    """Like :func:`encoded`, for a list of values. Returns the completion for their results, and their bytes."""
     if raw_size(cast("list[_Value]", values)) >= 0:
         data = cast("list[bytes]", values)
         group.proposals.check_commands(data, machine)
         return done, data
-    data, forms, _ = encoded_by_method(list(values), lambda value: _encoded(group, value, machine))
+    data, forms, _ = encoded_by_method(list(values), lambda value: encoded(group, value, machine))
     return ThenEach(done, forms), data
 
 
 def _propose(value: _Value, machine: int | None, group: GroupRuntime, done: Completion, timeout: float) -> None:
     """Begins a proposal that cannot take the fast path."""
     into = group.proposals.choice.of((value,), machine)
-    data, form = _encoded(group, value, into)
+    data, form = encoded(group, value, into)
     group.proposals.submit(done if form is None else Then(done, form), data, timeout, into)
 
 
