@@ -14,6 +14,7 @@ import struct
 import sys
 import time
 from collections.abc import Iterator
+from io import FileIO
 from pathlib import Path
 from typing import Any, Final
 
@@ -77,6 +78,28 @@ def is_open_only_here(fd: int) -> bool:
         return False
     fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_UNLCK)
     return True
+
+
+def memory_file(size: int) -> FileIO:
+    """Returns a new file of zeros that exists only in memory. It has no fallback. Some builds of Python lack the call."""
+    import ctypes
+
+    if (fd := ctypes.CDLL(None, use_errno=True).memfd_create(b"paxos", 1 | 2)) < 0:  # MFD_CLOEXEC, MFD_ALLOW_SEALING
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    file = FileIO(fd, "r+")
+    try:
+        file.truncate(size)
+    except OSError:
+        file.close()
+        raise
+    return file
+
+
+def seal(file: FileIO, *, writes: bool) -> None:
+    """Fixes the size of a :func:`memory_file` for good. With ``writes``, only the present mappings can still change it."""
+    fcntl.fcntl(
+        file, 1033, 1 | 2 | 4 | (16 if writes else 0)
+    )  # F_ADD_SEALS: F_SEAL_SEAL, SHRINK, GROW and FUTURE_WRITE
 
 
 def mounted() -> list[tuple[str, str]]:
@@ -224,6 +247,12 @@ def clock_name() -> bytes:
     """
     boot, namespace = boot_name(), Path("/proc/self/ns/time")
     return f"{boot} {namespace.readlink() if namespace.is_symlink() else ''}".encode() if boot else b""
+
+
+def network_name() -> str:
+    """Returns a name that two processes share only if they have the same abstract Unix sockets. Empty: there are none."""
+    namespace = Path("/proc/self/ns/net")
+    return f"{boot_name()} {namespace.readlink()}" if not PORTABLE and namespace.is_symlink() else ""
 
 
 def clock_is_synchronized() -> bool | None:

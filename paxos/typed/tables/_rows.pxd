@@ -1,6 +1,8 @@
 cimport cython
-from cpython.object cimport PyObject
-from libc.stdint cimport uint8_t, uint64_t
+from libc.stdint cimport uint8_t, uint32_t, uint64_t
+from paxos.group.tasks._forks cimport ProcessBound
+from paxos.typed.tables._arena cimport Arena, Piece
+from paxos.typed.tables._tracker cimport Tracker
 
 cdef struct Entry:
     const uint8_t *start
@@ -17,46 +19,57 @@ cdef enum Direction:
     FORWARD = 1
 
 # A node of the B+-tree. It has at least one child. At level 0, the children are blocks.
-@cython.final
-@cython.no_gc
-cdef class TreeNode:
-    cdef int level, count
+cdef struct TreeNode:
+    Piece piece
+    int level, count
     # No key before a child has a higher rank than this, and no key from the child on has a lower one. The first one is unused.
-    cdef uint64_t ranks[MOST_CHILDREN]
-    cdef PyObject *children[MOST_CHILDREN]
-
-    cdef TreeNode part(self, int start, int end)
-    cdef void move_tail(self, int start, int to) noexcept
-    cdef void insert(self, int at, object child, uint64_t rank) noexcept
-    cdef void replace(self, int at, object child) noexcept
-    cdef void remove(self, int at) noexcept
+    uint64_t ranks[MOST_CHILDREN]
+    Piece *children[MOST_CHILDREN]
 
 cdef struct Path:                           # from the root to a block. It counts no references
     int levels
     int at[MOST_LEVELS]                     # by level: the index of the child
-    PyObject *nodes[MOST_LEVELS]
+    TreeNode *nodes[MOST_LEVELS]
+    size_t shift                            # turns a child's address into that in this process
+
+# Says whether rows in an arena may be read. That of a node ends only with a fork.
+@cython.final
+cdef class Pin(ProcessBound):
+    cdef bint is_foreign                    # another process owns the arena
+    cdef uint64_t serial                    # differs each time that a version is pinned. 0: none is
+
+# A reference to a tree, and a position in it.
+cdef class Tree:
+    cdef TreeNode *root                     # NULL without rows
+    cdef Pin pin                            # None: no part of the tree is in an arena
+    cdef uint64_t serial                    # of the pin that protects the root. 0: the root follows each pin
+    cdef Path path
 
 # The stub _rows.pyi explains the class.
 @cython.final
-cdef class Rows:
-    cdef TreeNode root                      # None without rows
+cdef class Rows(Tree):
     cdef readonly Py_ssize_t count, size
     cdef Py_ssize_t unshared                # about how many bytes of the blocks this object has made by changes
     cdef public tuple zones
     cdef readonly uint64_t checksum
     cdef bytes last_key                     # the last key that was searched or returned, while its position is valid; or None
-    cdef Path path                          # to the block of last_key
-    cdef Py_ssize_t last_start              # the offset of last_key in that block
+    cdef Py_ssize_t last_start              # the offset of last_key in the block of `path`
+    cdef public Tracker tracker
+    cdef public uint32_t section
 
-    cdef inline bytes present_block(self)
     cdef bint find(self, bytes key, Entry *entry) except -1
     cdef int unshare_path(self) except -1
-    cdef int add_root(self, object child, int level) except -1
+    cdef int add_root(self, Piece *child, int level) except -1
     cdef int make_space(self, int level) except -1
-    cdef int add_block(self, bytes block) except -1
+    cdef int add_block(self, const uint8_t *start, const uint8_t *end) except -1
     cdef void remove_block(self) noexcept
     cdef int split_block(self) except -1
     cdef tuple visit(self, const Entry *entry)
+    cdef inline tuple following(self, bytes key, bint inclusive)
+    cdef inline tuple preceding(self, bytes key)
+    cdef bint move(self, Arena arena) except -1
+    cpdef Rows copy(self)
+    cpdef Py_ssize_t counted(self) except -1
     cpdef become(self, Rows other)
     cpdef bytes get(self, bytes key)
     cpdef bytes swap(self, bytes key, bytes row)

@@ -1,12 +1,17 @@
 from collections.abc import Iterable, Iterator
 from typing import final
 
+from paxos.typed.tables._tracker import Tracker
+
 @final
-class TreeNode:
-    """A node of the tree whose leaves are the blocks of rows."""
+class Subtree:
+    """One of the lowest nodes of a tree. Two objects are equal if they are the same node."""
 
     def __iter__(self) -> Iterator[bytes]:
-        """Yields the blocks of a node from :meth:`Rows.shares`."""
+        """Yields copies of the blocks."""
+
+    def sizes(self) -> dict[int, int]:
+        """Returns the size of each block, by its address."""
 
 @final
 class Rows:
@@ -17,6 +22,9 @@ class Rows:
 
     zones: tuple[int, ...]
     """For an index, two numbers for each field: how many entries have a datetime without a zone there, and with a zone."""
+    tracker: Tracker | None
+    """Learns of each key and range that is read, under the number ``section``. A copy keeps both."""
+    section: int
     def __init__(self, pieces: Iterable[bytes] = ()) -> None: ...
     @property
     def count(self) -> int: ...
@@ -25,6 +33,9 @@ class Rows:
     @property
     def checksum(self) -> int:
         """The 64-bit sum of the checksums of all (key, row) pairs. Each change updates it."""
+
+    def counted(self) -> int:
+        """Returns ``count``, and tells the tracker that all rows were read."""
 
     def get(self, key: bytes) -> bytes | None: ...
     def swap(self, key: bytes, row: bytes | None) -> bytes | None:
@@ -45,7 +56,7 @@ class Rows:
     def changes_since(self, earlier: Rows) -> Iterator[tuple[bytes, bytes | None]]:
         """Yields each key whose row differs, with its present row or None. It does not read the blocks that both share."""
 
-    def shares(self) -> Iterator[TreeNode]:
+    def shares(self) -> Iterator[Subtree]:
         """Yields the lowest nodes of the tree. Each keeps a small part of the memory alive."""
 
     def pieces(self) -> Iterator[bytes]:

@@ -6,7 +6,6 @@ which rows a scan meets, and a number. So any node whose table has that checksum
 
 import weakref
 from dataclasses import dataclass
-from itertools import chain
 from typing import Any, Final
 
 from paxos.typed.tables._rows import Rows
@@ -29,10 +28,10 @@ class _Pin:
     idle_seconds: int = 0
 
     def own_blocks(self) -> dict[int, int]:
-        """Returns the size of each block that the table no longer has, by its id."""
+        """Returns the size of each block that the table no longer has, by its address."""
         old, new = ({share for rows in each for share in rows.shares()} for each in (self.copies, self.present))
-        kept = {*map(id, chain.from_iterable(new - old))}
-        return {id(block): len(block) for share in old - new for block in share if id(block) not in kept}
+        kept = {block for share in new - old for block in share.sizes()}
+        return {block: size for share in old - new for block, size in share.sizes().items() if block not in kept}
 
 
 class Pins:

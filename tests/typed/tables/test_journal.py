@@ -367,10 +367,10 @@ def test_no_thread_sees_a_change_before_it_is_applied() -> None:
 def test_a_tentative_state_shares_its_blocks_and_counts_the_others() -> None:
     def unshared() -> int:
         own, applied = (
-            itertools.chain(*store_of(each.texts).rows.shares()) for each in (leader.tentative.machine, leader.root)
+            {block: size for share in store_of(each.texts).rows.shares() for block, size in share.sizes().items()}
+            for each in (leader.tentative.machine, leader.root)
         )
-        shared = {*map(id, applied)}
-        return sum(len(block) for block in own if id(block) not in shared)
+        return sum(size for block, size in own.items() if block not in applied)
 
     leader = LoneLeader(Bare())
     act(leader, lambda shop: shop.texts.update(dict.fromkeys(range(1000), "a" * 100)))

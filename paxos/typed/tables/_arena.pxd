@@ -1,0 +1,43 @@
+cimport cython
+from cpython.object cimport PyObject
+from libc.stdint cimport uint32_t
+from paxos.group.tasks._forks cimport ProcessBound
+
+cdef enum:
+    HEAD_BYTES = 0x10000            # an arena leaves its first bytes to _versions.pyx. No system has larger pages
+    BIN_COUNT = 96
+
+cdef struct Piece:                  # the header of a block of rows, or of a node of their tree
+    PyObject *arena                 # NULL: the piece is in the heap
+    uint32_t units, units_before    # only in an arena: the extents of this piece and of its lower neighbour
+    uint32_t references
+    uint32_t size                   # the bytes that follow the header
+
+cdef struct Hole:                   # free space in an arena
+    Piece piece
+    Hole *following
+    Hole **link                     # what points to this hole
+
+@cython.final
+cdef class SharedMemory(ProcessBound):
+    cdef char *start
+    cdef size_t size
+
+@cython.final
+cdef class Arena:
+    cdef object __weakref__
+    cdef SharedMemory memory        # None: the arena takes its pieces from the heap
+    cdef size_t start, capacity
+    cdef readonly size_t size, used
+    cdef Py_ssize_t step_bytes      # what the present step of a move may still copy
+    cdef bint is_retired            # no byte that a worker reads changes any more
+    cdef Piece *end                 # an empty piece after all others
+    cdef Hole *bins[BIN_COUNT]
+
+    cdef Piece *copy_of(self, const Piece *original) except NULL
+
+cdef void give_back(Piece *piece) noexcept
+
+cdef inline bint is_in(Arena arena, const Piece *piece) noexcept:
+    # Comparing addresses spares a cache miss for each child of a node.
+    return <size_t>piece - arena.start < arena.capacity if arena.capacity else piece.arena == <PyObject *>arena
