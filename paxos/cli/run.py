@@ -22,7 +22,7 @@ from paxos.group.tasks.children import open_standard_streams
 from paxos.group.tasks.garbage import unfreeze
 from paxos.kv import KvStateMachine
 from paxos.native.engine._running import end_process_after
-from paxos.remote.server.endpoint import make_folder_above
+from paxos.remote.server.endpoint import SHARES_ROWS, make_folder_above
 
 logger = logging.getLogger("paxos")
 
@@ -50,6 +50,7 @@ def import_machines(settings: RunSettings, here_first: bool = False) -> dict[str
 async def serve(settings: RunSettings, machines: dict[str, Any], say: Say, stop: asyncio.Event) -> None:
     """Runs a node until ``stop`` is set, and reopens the node when it needs a restart. Raises an error if it cannot start."""
     raise_file_limit()
+    SHARES_ROWS.set(True)
     # Built once, outside the loop, so that reopening the node does not re-create a group that was dropped meanwhile.
     missing = dict.fromkeys(settings.databases or (), SQL) | ({REDIS: REDIS} if settings.redis else {})
     restart_causes: set[object] = set()

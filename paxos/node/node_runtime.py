@@ -19,7 +19,7 @@ Group 0 is the *first group*, which holds the members of the cluster and the tab
 import logging
 import math
 from collections import deque
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Iterable
 from functools import partial
 from mmap import mmap
 from typing import TYPE_CHECKING, Final
@@ -164,6 +164,7 @@ class NodeRuntime:
         self._active: dict[int, None] = {}  # groups with events in this second, except on the fast path
         self._written: dict[int, None] = {}  # groups that have applied values on the fast path in this second
         self._check_at = 0
+        self._after_turn: Callable[[Iterable[int]], object] | None = None
         self._ended = False  # True: nobody waits for the applying thread any more, so that thread must handle no events
 
     def start(self) -> None:
@@ -179,6 +180,10 @@ class NodeRuntime:
         self.cluster.start()
 
     # -- events
+
+    def call_after_turns(self, call: Callable[[Iterable[int]], object]) -> None:
+        """Lets ``call`` learn the ids of the groups that have applied instances or handled events, before commands run."""
+        self._after_turn = call
 
     def drain(self) -> int:
         """Takes events from the engine, and hands them to their groups. If more are left, the descriptor stays readable.
@@ -205,6 +210,8 @@ class NodeRuntime:
                 other_work_is_due = False
                 if events or engine.poked or self.cluster.versions.starting:
                     other_work_is_due = self._queue(events)
+            if self._after_turn is not None:
+                self._after_turn(applied)
             if with_timers := self.cluster.versions.timestamps.with_timers:
                 for id_ in applied:  # the fast path brings no event, but it may have set a timer
                     if (timed := with_timers.get(id_)) is not None:
@@ -295,6 +302,8 @@ class NodeRuntime:
                 if group.handle(() if events is None else events, notice, until):
                     # New events stay with the engine, which limits their memory.
                     self._unhandled.appendleft((id_, REST))
+                if self._after_turn is not None:
+                    self._after_turn((id_,))
                 if events is None and group.checkpoints.running_or_postponed:
                     group.guard(group.checkpoints.start_if_due)
             if self._unhandled:

@@ -11,6 +11,7 @@ import socket
 import stat
 import threading
 from contextlib import suppress
+from contextvars import ContextVar
 from typing import Final
 
 from paxos.errors import ConfigError, NotAvailable
@@ -24,6 +25,8 @@ from paxos.remote.rpc.rpcs import RPCS
 from paxos.remote.server.access import Gate
 from paxos.remote.server.users import DEFAULT, Port, Right, User
 
+#: Whether a node that opens now lets workers map its rows. ``paxos run`` sets it: no program reads its state after a fork.
+SHARES_ROWS: Final = ContextVar("SHARES_ROWS", default=False)
 #: While a node turns clients away, it waits this long for the next client, and for each step of a client.
 _ACCEPT_SECONDS, _CLIENT_SECONDS = 0.01, 1.0
 _FOR_ADMINS: Final = sorted({BACKUP, CHANGE, *(rpc.right for rpc in RPCS.values())} - FOR_PROGRAMS)

@@ -56,5 +56,7 @@ class WriteSetLoop(QueuedWork):
         """Makes write sets for the waiting requests, up to the time ``until`` in ns. Returns whether it could go on."""
     def drop_branch(self) -> None:
         """Forgets the tentative state. Its pending write sets may still turn out valid."""
+    def renew_branch(self) -> None:
+        """Replaces the tentative state when its write sets are applied. It may keep rows alive that have moved."""
     def _has_state(self) -> bool: ...
     def _note_applied(self, instance: int, write_set: WriteSet, is_valid: bool) -> None: ...

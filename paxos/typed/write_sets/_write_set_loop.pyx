@@ -62,6 +62,12 @@ cdef class WriteSetLoop(QueuedWork):
     def drop_branch(self):
         self._branch = None
 
+    def renew_branch(self):
+        if self._branch is not None and self._branch.pending:
+            self._branch.is_over = True
+        else:
+            self._branch = None
+
     # -- making write sets
 
     def ask_for_turn(self):
