@@ -38,14 +38,14 @@ with the number 0. That reply comes before all results from the cluster.
 number.
 
 An interactive client may also send ``AUTH``, ``PING`` and ``ACL LOAD``. Each call and each command needs one of the rights in
-:mod:`paxos.remote.rpc.rights`.
+:mod:`paxos.remote.rpc.rights`. :mod:`paxos.remote.server.seats` describes the command ``SEAT``.
 """
 
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 from weakref import ref
 
 import msgspec
@@ -83,15 +83,20 @@ from paxos.remote.server.access import Gate
 from paxos.remote.server.backups import BackupSender
 from paxos.remote.server.budgets import MANY_COMMANDS, SECONDS_PER_BYTE, Share
 from paxos.remote.server.bursts import BURST_GROUPS, FEW_GROUPS, pause_after
-from paxos.remote.server.endpoint import Endpoint, ShareGate
+from paxos.remote.server.endpoint import SHARES_ROWS, Endpoint, ShareGate
 from paxos.remote.server.events import Channels
 from paxos.remote.server.life_signs import LifeSigns
+from paxos.remote.server.listener import Listener
 from paxos.remote.server.new_groups import NewGroups
 from paxos.remote.server.permits import error_without_data, hidden, lacking_group
 from paxos.remote.server.port import PortClients, PortConnection
 from paxos.remote.server.rpc_handlers import serve_rpc
 from paxos.remote.server.users import DEFAULT, NOBODY, digest_of
+from paxos.syscalls import network_name
 from paxos.typed.outcomes import without_frames
+
+if TYPE_CHECKING:
+    from paxos.remote.server.seats import Seats
 
 # The positions of the words in a CALL. The arguments come after them.
 _NUMBER, _GROUP, _NAME, _TIMEOUT, _ARGUMENTS = range(1, 6)
@@ -122,6 +127,7 @@ class Server(PortClients["_Connection"]):
         # All connections receive into one buffer. A new buffer for each call would take longer than the call itself.
         self.buffer = memoryview(bytearray(_RECEIVE_BYTES))
         self._endpoints = endpoints
+        self.seats: Seats | None = None
 
     async def start(self) -> None:
         """Begins to accept clients."""
@@ -129,6 +135,13 @@ class Server(PortClients["_Connection"]):
         self._now = self.loop.time  # the loop may be simulated
         for endpoint in self._endpoints:
             self.listen(endpoint.socket, endpoint.gate, partial(self.new_connection, endpoint.gate))
+        if SHARES_ROWS.get() and self.here and network_name() and self.runtime.cluster.versions.classes.checksums():
+            from paxos.remote.server.seats import Seats  # lazy: only typed classes have rows
+
+            gate = self._endpoints[0].gate  # that of `serve`
+            self.seats = Seats(self.runtime, gate)
+            if (sock := self.seats.bind_beside(self._endpoints[0].socket)) is not None:
+                self.listeners.append(Listener(sock, partial(self.new_connection, gate), self._full, self.warn))
 
     def new_connection(self, gate: Gate) -> _Connection:
         """Returns the protocol for a new client. The simulator calls this without a socket."""
@@ -164,6 +177,8 @@ class Server(PortClients["_Connection"]):
         for connection in list(self.connections):
             connection.end()
         self.handshakes.close()
+        if self.seats is not None:
+            self.seats.close()
         until = asyncio.get_running_loop().time() + 1
         while self.connections and asyncio.get_running_loop().time() < until:
             await asyncio.sleep(0.001)
@@ -175,6 +190,8 @@ class Server(PortClients["_Connection"]):
         """Releases all sockets in a forked child process. Otherwise clients would not notice when the parent exits."""
         give_up([endpoint.socket for endpoint in self._endpoints])
         give_up([one.transport.get_extra_info("socket") for one in self.connections])
+        if self.seats is not None:
+            self.seats.after_fork()
 
 
 class _Connection(PortConnection, asyncio.BufferedProtocol):
@@ -326,6 +343,8 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         """Runs ``ACL LOAD``. Closes the other connections whose password is no longer valid or whose user has lost a right."""
         self._log_operator_call(b"ACL", b"LOAD")
         await self.gate.reload()
+        if self.server.seats is not None:
+            self.server.seats.check_rights()
         for one in [one for one in self.server.connections if one.gate is self.gate]:
             one.user = self.gate.renewed(one.user, one._digest) or NOBODY
             if one is self:  # keep this connection open for the reply
@@ -529,6 +548,9 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
             self.outbox.answer(
                 b"+OK\r\n" if known else b"-WRONGPASS invalid username-password pair or user is disabled.\r\n", 0
             )
+            return
+        if name == b"SEAT" and len(args) == 3 and self.server.seats is not None:
+            self.server.seats.take(self, self.user, self._digest, args[1], args[2])
             return
         if name == b"ACL" and len(args) == 2 and args[1].upper() == b"LOAD":
             name = b"ACL|LOAD"
