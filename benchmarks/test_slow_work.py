@@ -150,6 +150,20 @@ def test_goodput(
     report.times("goodput", [half / max(len(latencies), 1)], figures | outcomes(steady) | cluster.costs(len(in_time)))
 
 
+@each_place
+def test_goodput_of_callers_that_cancel(report: Report, start: Start, seconds: float, tiny: bool, place: str) -> None:
+    """Callers give up through ``asyncio.timeout``, which no node can see, and retry. The group can serve a third of them in time."""
+    cluster, work, patience = start(Slow), 0.02, 0.05 if tiny else 1.0
+    callers, capacity = cluster.callers(place), cluster.capacity("commands", work, min(seconds, 0.8))
+    count = math.ceil(3 * capacity * patience / len(callers))
+    for caller in callers:
+        caller.begin(slow_work.insist, work=work, count=count, seconds=seconds, patience=patience)
+    calls, half = [Call(*call) for caller in callers for call in caller.result()], seconds / 2
+    results = sum(half <= one.began + one.seconds < seconds for one in calls)
+    figures = {"goodput / capacity": results / half / capacity, "capacity/s": capacity}
+    report.times("goodput", [half / max(results, 1)], figures | cluster.costs(len(calls)))
+
+
 @pytest.mark.parametrize("times", [2, 10], ids=["2x", "10x"])
 def test_goodput_of_many_groups(
     report: Report, start: Start, seconds: float, timeout: float, tiny: bool, times: int

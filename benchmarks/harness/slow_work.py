@@ -100,6 +100,22 @@ async def offer(
     return calls
 
 
+async def insist(node: paxos.Node, work: float, count: int, seconds: float, patience: float) -> list[Call]:
+    """Runs ``count`` callers. Each cancels its command after ``patience`` seconds, and calls again at once. Returns the results."""
+    calls: list[Call] = []
+    start = time.monotonic()
+
+    async def one(delay: float) -> None:
+        await asyncio.sleep(delay)
+        while (began := time.monotonic()) < start + seconds:
+            with contextlib.suppress(TimeoutError, paxos.Overloaded):
+                await asyncio.wait_for(node.execute(Slow.work(work)), patience)
+                calls.append(Call(began - start, time.monotonic() - began, RESULT))
+
+    await asyncio.gather(*[one(patience * number / count) for number in range(count)])
+    return calls
+
+
 async def offer_to_groups(node: paxos.Node, groups: list[str], count: int, seconds: float, **load: Any) -> list[Call]:
     """Like :func:`offer`, with an equal part of the calls for each group. The groups begin one after another."""
     each = math.ceil(count / len(groups))

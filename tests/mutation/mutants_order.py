@@ -49,6 +49,22 @@ ORDER: Final = (
         hunt=_CANCELLED + "test_reads_other_groups_abandon_and_locks_do_not_wait",
     ),
     Mutant(
+        "cancelled-call-keeps-its-turn",
+        "91: a cancelled call waits in the queue, and runs",
+        "group/calls/admission_queue.py:_reason_to_drop",
+        "if chunk.is_cancelled():",
+        "if False:",
+        hunt=_CANCELLED + "test_callers_that_cancel_and_retry_do_not_keep_a_group_overloaded",
+    ),
+    Mutant(
+        "queue-serves-callers-that-are-about-to-cancel",
+        "91: new calls stay behind the old ones, although callers give up in the queue",
+        "group/calls/admission_queue.py:add",
+        "self._new.appendleft(chunk)",
+        "self._new.append(chunk)",
+        hunt=_CANCELLED + "test_callers_that_cancel_and_retry_do_not_keep_a_group_overloaded",
+    ),
+    Mutant(
         "idle-copies-share-an-id",
         "98: a client keeps its id after a long pause",
         "group/calls/_caller.pyx:retire_if_copied",

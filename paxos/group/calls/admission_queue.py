@@ -11,6 +11,9 @@ short, and each node gets an equal share of it. A call in this queue was certain
 The waiting calls may be much cheaper than the recent ones. So the estimate refuses nothing until some call has really waited for
 half of the timeout. No burst that needs less can then fail, whatever its calls are.
 
+The queue cannot know when a caller will cancel its call. If that is sooner than the wait, it would run each call just too late. So
+it drops cancelled calls, and each of them lets some new calls go to the front.
+
 A *chunk* is one submission, with one or more calls. The leader of a typed group runs calls for one time *slice* per write set. If
 that splits a batch, its *rest* comes back here as a BEGUN chunk. So does the retry of a call *in doubt* (unknown outcome).
 
@@ -26,7 +29,7 @@ from typing import Any, Final
 import msgspec
 
 from paxos.config import Tuning
-from paxos.errors import NotAvailable, Overloaded, PaxosError
+from paxos.errors import NotAvailable, Overloaded, PaxosError, Refused
 from paxos.group.calls.deadlines import batch_length, not_run_in_time
 from paxos.group.system.answers import Answer, AnswerCode
 from paxos.group.tasks.background import Background
@@ -49,6 +52,8 @@ DEBT_FACTOR: Final = 8
 LIST_FACTOR: Final = 2
 #: The rest of a list may need so many ns to come back from its client. A leader reads its sockets only between two slices.
 REST_NS: Final = 500_000_000
+#: Each cancelled call lets so many new calls pass the queue. So all of them pass while a tenth of the callers give up.
+PASSING_FACTOR: Final = 10
 
 _NO_PROGRESS: Final = "the calls before this one have got no answer in time; the value was not executed"
 
@@ -76,6 +81,9 @@ class Chunk(msgspec.Struct):
     calls: Sequence[bytes]
     priority: Priority
     arrived_at: int
+    is_cancelled: Callable[[], bool] = (
+        bool  # whether the callers have given up, and no other attempt can run their calls
+    )
     size_class: int = 0  # of a list: the number of binary digits of its length
 
 
@@ -115,6 +123,7 @@ class AdmissionQueue:
         self._rest_due_at = self._credit_of_lists = 0  # the calls of split batches earn it, and each new list spends it
         self._calls = self._bytes = 0
         self._credit_of_new = 0  # so many new calls go before the next begun one
+        self._may_pass = 0  # so many new calls go to the front
         self._longest_waits_ns: dict[int, int] = {}  # by `Chunk.size_class`
         self._lingers_until = 0
         self._samples: deque[float] = deque(maxlen=KEPT_SAMPLES)
@@ -149,7 +158,11 @@ class AdmissionQueue:
             self._begun.append(chunk)
         else:
             self._check_new(chunk)
-            (self._lists if is_list else self._new).append(chunk)
+            if self._may_pass > 0 and not is_list:
+                self._may_pass -= len(chunk.calls)
+                self._new.appendleft(chunk)
+            else:
+                (self._lists if is_list else self._new).append(chunk)
         self._count(chunk, 1)
 
     def _is_list(self, chunk: Chunk) -> bool:
@@ -322,6 +335,9 @@ class AdmissionQueue:
         """
         waits = self._longest_waits_ns
         waits[chunk.size_class] = max(waits.get(chunk.size_class, 0), now - chunk.arrived_at)
+        if chunk.is_cancelled():
+            self._may_pass = min(self._may_pass + PASSING_FACTOR * len(chunk.calls), self._calls)
+            return Refused("the call was cancelled while it waited for its turn, so it was not executed")
         if now >= chunk.deadline:
             return _hopeless(not_run_in_time()) if self._answered_at > chunk.arrived_at else NotAvailable(_NO_PROGRESS)
         if chunk.priority is Priority.BEGUN:

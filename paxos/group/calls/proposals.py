@@ -317,13 +317,13 @@ class Proposals(Callers):
 
     def _admit(
         self, entry: Completion | ChunkCompletion, values: Sequence[bytes], deadline: int, into: int, calls: Sequence[bytes],
-        priority: Priority,
+        priority: Priority, is_cancelled: Callable[[], bool] = bool,
     ) -> None:  # fmt: skip
         """Sends a chunk, or lets it wait for capacity. For the parameters, see :class:`Chunk`."""
         if self._urgent and calls and all(map(self._is_urgent, calls)):
             priority = Priority.URGENT
         now, is_urgent = self._engine.now(), priority is _URGENT
-        chunk = Chunk(entry, values, deadline, into, calls, priority, now)
+        chunk = Chunk(entry, values, deadline, into, calls, priority, now, is_cancelled)
         with self.lock:
             try:
                 if is_urgent or not calls or self.may_skip_queue(deadline - now):
@@ -416,7 +416,8 @@ class Proposals(Callers):
         self._admit(completion, (record,), self._engine.now() + nanoseconds(timeout), SYSTEM_ID, (), Priority.URGENT)
 
     def submit_batch(
-        self, completion: Completion, batch: list[bytes], timeout: float, machine: int, calls: Sequence[bytes], priority: Priority
+        self, completion: Completion, batch: list[bytes], timeout: float, machine: int, calls: Sequence[bytes], priority: Priority,
+        is_cancelled: Callable[[], bool],
     ) -> None:  # fmt: skip
         """Proposes a record with its only call, or a record and then its ``calls``. The completion needs ``set_results``."""
         if (refusal := self._refusal(machine)) is not None:
@@ -425,7 +426,8 @@ class Proposals(Callers):
         if len(batch) == 1 and self.large.splits(batch[0]):
             self.large.add(completion, batch[0], deadline, SYSTEM_ID)
         else:
-            self._admit(completion, batch, deadline, SYSTEM_ID if len(batch) == 1 else CALLS_ID, calls, priority)
+            into = SYSTEM_ID if len(batch) == 1 else CALLS_ID
+            self._admit(completion, batch, deadline, into, calls, priority, is_cancelled)
 
     @property
     def chunk_limits(self) -> tuple[int, int]:

@@ -173,6 +173,10 @@ class RetriedWrite(ABC):
     def done(self) -> bool:
         return not self.left
 
+    def is_cancelled(self) -> bool:
+        """Returns whether the attempt in flight may be withdrawn: nobody waits for it, and no other one can be applied."""
+        return not self.retry.doubt and all([each.done() for each in self.completions])
+
     def set_result(self, results: list[object], /) -> None:
         left, self.left = self.left, ()
         if len(left) == len(self.calls.values):

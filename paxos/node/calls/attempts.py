@@ -214,7 +214,7 @@ class NodeWrite(RetriedWrite):
         proposed_at, proposals = self.group.engine.now(), self.group.proposals
         left = max(self.attempt_deadline() - proposed_at / 1e9, 0)
         if calls:
-            proposals.submit_batch(answer, chunk, left, self.machine, calls, self.priority(left))
+            proposals.submit_batch(answer, chunk, left, self.machine, calls, self.priority(left), self.is_cancelled)
         else:
             proposals.submit_record(answer, chunk[0], left)
         return self.noted(answer, proposed_at)

@@ -156,6 +156,48 @@ def test_cancellations_do_not_stall_the_other_requests_of_a_busy_worker(how: str
     play(story, how)
 
 
+@pytest.mark.parametrize("how", ["node", "node, keys"])
+def test_callers_that_cancel_and_retry_do_not_keep_a_group_overloaded(how: str) -> None:
+    """The group can do 50 calls a second. 150 callers give up after a second, and call again at once."""
+
+    async def story(scene: Scene) -> None:
+        async def insist(delay: float) -> None:
+            await asyncio.sleep(delay)
+            while scene.sim.now < begun + 6:
+                try:
+                    await asyncio.wait_for(scene.call(0.02), 1)
+                except TimeoutError:
+                    continue
+
+        begun = scene.sim.now
+        await asyncio.gather(*[insist(number / 150) for number in range(150)])
+        results = [
+            call for call in scene.ended if call.error is None and begun + 3 < call.begun + call.took < begun + 6
+        ]
+        assert len(results) / 3 > 40
+
+    play(story, how)
+
+
+@pytest.mark.parametrize("how", ["node"])
+def test_one_cancelled_call_lets_only_a_few_others_pass_the_queue(how: str) -> None:
+    async def story(scene: Scene) -> None:
+        await scene.together(20, 0.02)  # the node learns the cost
+        calls = []
+        for _ in range(300):
+            calls.append(asyncio.ensure_future(scene.call(0.02)))
+            await asyncio.sleep(0.004)
+            if len(calls) == 150:
+                calls.pop().cancel()
+                calls.append(calls[-1])
+        ended = await asyncio.gather(*calls)
+        order = scene.done()
+        assert (kinds(ended).keys(), ended[148].number + 1 in order) == ({"result"}, False)
+        assert 0 < sum(number > ended[148].number for number in order[: order.index(ended[148].number)]) <= 10
+
+    play(story, how)
+
+
 class Gated(paxos.StateMachine):
     """Interrupts the main thread at the value "slow", and then waits."""
 
