@@ -152,7 +152,7 @@ def test_goodput(
 
 @each_place
 def test_goodput_of_callers_that_cancel(report: Report, start: Start, seconds: float, tiny: bool, place: str) -> None:
-    """Callers give up through ``asyncio.timeout``, which no node can see, and retry. The group can serve a third of them in time."""
+    """Callers give up through ``asyncio.timeout``, which no node can see, and retry. A third of them can be served in time."""
     cluster, work, patience = start(Slow), 0.02, 0.05 if tiny else 1.0
     callers, capacity = cluster.callers(place), cluster.capacity("commands", work, min(seconds, 0.8))
     count = math.ceil(3 * capacity * patience / len(callers))

@@ -101,7 +101,7 @@ async def offer(
 
 
 async def insist(node: paxos.Node, work: float, count: int, seconds: float, patience: float) -> list[Call]:
-    """Runs ``count`` callers. Each cancels its command after ``patience`` seconds, and calls again at once. Returns the results."""
+    """Runs ``count`` callers. Each cancels its call after ``patience`` seconds, and calls again at once. Returns the results."""
     calls: list[Call] = []
     start = time.monotonic()
 

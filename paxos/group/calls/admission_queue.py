@@ -11,8 +11,8 @@ short, and each node gets an equal share of it. A call in this queue was certain
 The waiting calls may be much cheaper than the recent ones. So the estimate refuses nothing until some call has really waited for
 half of the timeout. No burst that needs less can then fail, whatever its calls are.
 
-The queue cannot know when a caller will cancel its call. If that is sooner than the wait, it would run each call just too late. So
-it drops cancelled calls, and each of them lets some new calls go to the front.
+The queue cannot know when a caller will cancel its call. If that is sooner than the wait, it would run each call just too late.
+So it drops cancelled calls, and each of them lets some new calls go to the front.
 
 A *chunk* is one submission, with one or more calls. The leader of a typed group runs calls for one time *slice* per write set. If
 that splits a batch, its *rest* comes back here as a BEGUN chunk. So does the retry of a call *in doubt* (unknown outcome).

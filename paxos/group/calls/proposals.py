@@ -416,8 +416,8 @@ class Proposals(Callers):
         self._admit(completion, (record,), self._engine.now() + nanoseconds(timeout), SYSTEM_ID, (), Priority.URGENT)
 
     def submit_batch(
-        self, completion: Completion, batch: list[bytes], timeout: float, machine: int, calls: Sequence[bytes], priority: Priority,
-        is_cancelled: Callable[[], bool],
+        self, completion: Completion, batch: list[bytes], timeout: float, machine: int, calls: Sequence[bytes],
+        priority: Priority, is_cancelled: Callable[[], bool],
     ) -> None:  # fmt: skip
         """Proposes a record with its only call, or a record and then its ``calls``. The completion needs ``set_results``."""
         if (refusal := self._refusal(machine)) is not None:
