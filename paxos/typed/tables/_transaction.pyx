@@ -654,9 +654,12 @@ cdef class RowStore:
             _reindex_rows([*self.held.values()])
         for index in self.indexes:
             if index.spec is spec or (index.fields == spec.fields and index.is_unique == spec.unique):
-                return index
-        index = self.source.entries(spec)      # a view gets an index at its first use, once that is complete
-        self.indexes, self.fields = [*self.indexes, index], self.fields + index.fields
+                break
+        else:
+            index = self.source.entries(spec)  # a view gets an index at its first use, once that is complete
+            self.indexes, self.fields = [*self.indexes, index], self.fields + index.fields
+        if self.rows.tracker is not None and index.moments:
+            self.rows.counted()     # each row counts for the zones, and the rules of this machine may sort it elsewhere
         return index
 
     cdef inline list tracked(self):
@@ -685,7 +688,7 @@ cdef class RowStore:
         cdef HeldRow held
         cdef bytes entry, key
         cdef LoopCursor cursor = _cursor(pinned, low, high, reverse, stop, order)
-        if self.check is not None and not index.is_unique and index.rows.count < self.rows.count:
+        if self.check is not None and not index.is_unique and index.rows.counted() < self.rows.counted():
             if (self.transaction.is_open() or not self.transaction.thread) and not self.source.is_lookup(spec, low, high):
                 raise self.transaction.refuse(f"{spec.title} cannot sort a row of {self.name} that this code cannot hold")
         while (found := cursor.step(pinned)) is not None:
@@ -815,7 +818,7 @@ cdef class BaseTable:
         return self.store.orders[""]
 
     def __len__(self):
-        return self.store.visible().count
+        return self.store.visible().counted()
 
     def __contains__(self, key):
         data = self.store.visible().get(self.store.encoded(key))

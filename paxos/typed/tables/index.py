@@ -113,7 +113,7 @@ class IndexView[V](SortedMapping[Any, V]):
         return self._spec.title
 
     def __len__(self) -> int:
-        return self._store.entries(self._spec).rows.count
+        return self._store.entries(self._spec).rows.counted()
 
     def __getitem__(self, key: Any) -> V:
         for row in self._scan(*self._span(key), False, False, True):
