@@ -18,12 +18,13 @@ Each reply is a list. It begins with the :class:`Limits` for the next writes. Th
 """
 
 import zlib
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import lru_cache, partial
 from typing import Final
 
 from paxos.errors import (
     AccessDenied,
+    DiskFull,
     InvalidValue,
     NotAvailable,
     OutcomeUnknown,
@@ -32,7 +33,7 @@ from paxos.errors import (
     PaxosError,
 )
 from paxos.group.calls._batches import ClientBatch
-from paxos.group.calls.admission_queue import Priority
+from paxos.group.calls.admission_queue import Priority, is_hopeless
 from paxos.group.calls.deadlines import not_run_in_time
 from paxos.group.calls.retry import OneCall
 from paxos.group.group_runtime import GroupRuntime
@@ -172,6 +173,16 @@ class _ServedWrite(NodeWrite):
         # the batch is not repeated here, and never waits in the admission queue.
         self._is_hasty = not batch.timeout
         self.latest = Expiry(batch.lifetime_start, batch.key_expiry)
+
+    async def repeat[T](self, step: Callable[[], Awaitable[T]]) -> T:
+        """Tells the client whether only the time of its attempt is over. Then it should make another one."""
+        try:
+            return await super().repeat(step)
+        except (NotAvailable, Overloaded, DiskFull) as error:
+            is_late = is_hopeless(error) and self.now() >= self.attempt_deadline()
+            if is_late or self.verdict(error) is Verdict.AGAIN:
+                judged(error, Verdict.AGAIN)
+            raise
 
     async def limits(self) -> Outcomes:
         return self._batch.with_limits(*await self.repeat(self.latest_expiry), Outcomes())
