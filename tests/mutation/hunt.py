@@ -5,7 +5,7 @@
     python -m mutation.hunt changes LOAD 0 0        # explores the generated scopes with this load
     python -m mutation.hunt test FILE::NAME 0 0     # runs one test of the project
 
-KIND is search, cluster, groups, leases, moves, service, files, sql, rows, clients, "events SCENE", idle or log.
+KIND is search, cluster, groups, leases, moves, service, files, sql, rows, reads, clients, "events SCENE", idle or log.
 ``Mutant.hunt`` describes them. One line on stdout has the result.
 The exit status is CAUGHT if something was found. The variable PAXOS_LIKELY_SEED names a seed of the
 range that is played first. PAXOS_MUTANT_CODE has the code that the mutant has put in.
@@ -167,6 +167,7 @@ def main(arguments: Sequence[str]) -> int:
         "cluster": _cluster, "groups": _groups, "idle": _idle, "leases": _leases, "log": _log, "moves": _moves,
         "search": _search, "service": _service, "clients": _clients, "events": lambda seed: _events(scope[0], seed),
         "files": partial(_in_one_group, "files"), "sql": partial(_in_one_group, "sql"), "rows": partial(_in_one_group, "rows"),
+        "reads": partial(_in_one_group, "reads"),
     }  # fmt: skip
     play = plays[kind]
     likely = int(os.environ.get("PAXOS_LIKELY_SEED", first))

@@ -7,11 +7,12 @@
 last fault, each node must get a value chosen and all nodes must catch up, both within a limited time. At the end,
 ``Workload.check`` checks all answers to clients.
 
-There are ten workloads. ``registers`` proposes bytes below the public API, and checks the protocol and its time limits.
+There are eleven workloads. ``registers`` proposes bytes below the public API, and checks the protocol and its time limits.
 ``service`` uses the features above the protocol together, through the public API: see :mod:`simulation.service`.
 ``clients`` makes every call that writes over connections that break: see :mod:`simulation.client_calls`.
 ``events`` runs subscriptions and the recipes over such connections: see :mod:`simulation.events`.
 ``rows`` has operators who change rows with ``tables``, while releases differ: see :mod:`simulation.row_changes`.
+``reads`` has workers that run queries on older versions of the rows: see :mod:`simulation.local_reads`.
 ``files`` is the service with its state on disk: see :mod:`simulation.disk_ledgers`.
 ``sql`` has writers of a replicated database: see :mod:`simulation.sql_writers`.
 ``traffic`` is ``registers`` with large values on thin and long links, and ends with a burst: see :mod:`simulation.traffic`.
@@ -61,6 +62,7 @@ from simulation.events import Events, EventsCluster
 from simulation.inits import Inits
 from simulation.key_clients import KeyClient, check_tables
 from simulation.leases import Leases, lease_of
+from simulation.local_reads import LocalReads, ReadsCluster
 from simulation.long_logs import TRIMMED_WITHIN_SECONDS, logs_over_budget
 from simulation.many_groups import KIND, ManyGroups, groups_of, least_window
 from simulation.member_changes import Moves, Operator
@@ -294,6 +296,8 @@ def workload_of(plan: Plan, seed: int) -> str:
         return "zones"
     if seed % 25 == 21:
         return "rows"
+    if seed % 25 == 23:
+        return "reads"
     dice = random.Random(f"workload {seed}")
     workload = dice.choice(["registers", "service"])
     workload = "clients" if dice.random() < 0.2 else workload
@@ -396,6 +400,7 @@ def run(
                 "events": _run_clients,
                 "sql": _run_clients,
                 "rows": _run_clients,
+                "reads": _run_clients,
             }
             runs[workload_of(plan, seed)](plan, outcome, inspect, archives)
             if archives is not None:
@@ -479,9 +484,9 @@ def _run_service(plan: Plan, outcome: Outcome, inspect: Inspect | None, archives
         _count_changes(outcome, moves, leases)
 
 
-_WITH_CLIENTS: Final[dict[str, tuple[Any, type[ClientCalls | Events | SqlWriters | RowChanges]]]] = {
+_WITH_CLIENTS: Final[dict[str, tuple[Any, type[ClientCalls | Events | SqlWriters | RowChanges | LocalReads]]]] = {
     "clients": (ClientsCluster, ClientCalls), "events": (EventsCluster, Events), "sql": (SqlCluster, SqlWriters),
-    "rows": (RowsCluster, RowChanges),
+    "rows": (RowsCluster, RowChanges), "reads": (ReadsCluster, LocalReads),
 }  # fmt: skip
 
 
