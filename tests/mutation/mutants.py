@@ -25,6 +25,7 @@ from mutation.mutants_flow import FLOW
 from mutation.mutants_groups import GROUPS
 from mutation.mutants_invariants import INVARIANTS
 from mutation.mutants_leadership import LEADERSHIP
+from mutation.mutants_local_reads import LOCAL_READS
 from mutation.mutants_lock import LOCK
 from mutation.mutants_marks import MARKS
 from mutation.mutants_members import MEMBERS
@@ -735,6 +736,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *RUNNING,
     # -- rule 20: reads
     *READING,
+    *LOCAL_READS,
     # -- rules 33 and 34: skipped values
     *SKIPS,
     *AGREED,
