@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from local_reader import LocalReader, Sharer, Version, answer_of, version_of
 from paxos import Index, Replicated, Table, Tuning, command, query
 from paxos.errors import OutcomeUnknown, Refused
 from paxos.machine.context import Context, logged_steady
@@ -21,6 +20,7 @@ from paxos.testing.faults import Fault
 from paxos.testing.simlinks import Links
 from simulation.callers import FIRST, PART_BYTES, SERVED_WITHIN_SECONDS, Callers, CallersCluster
 from simulation.leases import lease_of
+from simulation.local_reader import LocalReader, Sharer, Version, answer_of, version_of
 from simulation.scene import PASSING
 
 __all__ = ["Item", "LocalReads", "ReadsCluster", "Store"]

@@ -1,10 +1,11 @@
 import socket
-from typing import Final
+from typing import Final, final
 
 from paxos.native.engine._node_engine import GroupEngine
 
 BOARD_BYTES: Final[int]
 
+@final
 class SharedGroup:
     """Lets the engine serve the workers that read the rows of a typed group themselves. It replaces an earlier one of the group.
 

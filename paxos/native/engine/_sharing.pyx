@@ -14,6 +14,7 @@ once, so no worker can exhaust the engine. The engine reaches this module only t
 import os
 import socket
 
+cimport cython
 from libc.errno cimport EAGAIN, EINTR, errno
 from libc.stdint cimport INT64_MAX, int64_t, uint32_t, uint64_t
 from libc.stdio cimport snprintf
@@ -265,6 +266,7 @@ cdef Board *_map_board(int descriptor) except NULL:
     return <Board *>board
 
 
+@cython.final
 cdef class SharedGroup:
     """See the stub _sharing.pyi."""
 

@@ -1,8 +1,10 @@
 from collections.abc import Callable
+from typing import final
 
 def section_id(name: bytes) -> int:
     """Returns the number by which marks name a section of the state."""
 
+@final
 class Tracker:
     """Records the keys and ranges that a query reads. With too many, it records wider ranges. Use it on one thread."""
 
@@ -23,6 +25,7 @@ class Tracker:
     def note_range(self, section: int, low: bytes | None, high: bytes | None) -> int:
         """Notes the keys from ``low`` to ``high``, with both. None leaves an end open."""
 
+@final
 class BoardView:
     """The board of a shared group, as a worker sees it. It owns ``descriptor``. A simulation passes the node's ``clock``."""
 

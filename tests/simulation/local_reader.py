@@ -10,7 +10,7 @@ import tempfile
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 from paxos.group.group_runtime import GroupRuntime
 from paxos.machine.context import Context
@@ -79,7 +79,7 @@ class Sharer:
 
     def publish(self) -> None:
         self.version = version_of(self.side)
-        self.shared.published(self.version and self.version.applied)
+        self.shared.published(None if self.version is None else self.version.applied)
 
     def reader(self) -> LocalReader:
         self._readers.append(LocalReader(self))
@@ -125,7 +125,7 @@ class LocalReader:
 
     def __init__(self, sharer: Sharer) -> None:
         self._sharer = sharer
-        self._loop: Any = _PollingLoop()
+        self._loop = cast(Any, _PollingLoop())
         line = _Line(fileno=sharer.shared.add_seat().detach())
         line.wake = sharer.shared.wake
         self.seat = SeatLine(os.dup(sharer.file.fileno()), line, self._loop, sharer.side.engine.now)
