@@ -49,7 +49,7 @@ SPARE_BYTES: Final = 64 << 20
 #: One step of a move takes a few milliseconds.
 STEP_BYTES: Final = 4 << 20
 #: After so many steps, the memory that the rows have left goes back to the system.
-TRIM_STEPS: Final = 16
+TRIM_STEPS: Final = 4
 IDLE_SECONDS: Final = 60
 
 

@@ -157,6 +157,8 @@ cdef void _free(Piece *piece, bint is_node) noexcept:
 
 cdef TreeNode *_part(const TreeNode *node, int start) except NULL:
     """Returns a new node that shares the children from `start` on."""
+    for at in range(start, node.count):     # the counts are scattered, so let their cache misses overlap
+        prefetch(&node.children[at].references)
     cdef TreeNode *part = _new_node(node.level)
     part.count = node.count - start
     for at in range(part.count):
