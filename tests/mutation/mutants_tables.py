@@ -174,7 +174,7 @@ TABLES = (
         "pinned-block-changes",
         "77: a later command changes a row in a checkpoint",
         "typed/tables/_rows.pyx:swap",
-        "_is_shared(block)",
+        "block.references > 1",
         "False",
         hunt=_MODEL + "rows_follow_a_dict_and_their_copies_stay",
     ),

@@ -1,6 +1,6 @@
 cimport cython
 from cpython.object cimport PyObject
-from libc.stdint cimport uint32_t
+from libc.stdint cimport uint32_t, uint64_t
 from paxos.group.tasks._forks cimport ProcessBound
 
 cdef enum:
@@ -8,7 +8,8 @@ cdef enum:
     BIN_COUNT = 96
 
 cdef struct Piece:                  # the header of a block of rows, or of a node of their tree
-    PyObject *arena                 # NULL: the piece is in the heap
+    PyObject *arena                 # NULL: the piece is in the heap. Without references: the next piece of its Era
+    uint64_t birth                  # only in an arena: the number of the first version that may have the piece
     uint32_t units, units_before    # only in an arena: the extents of this piece and of its lower neighbour
     uint32_t references
     uint32_t size                   # the bytes that follow the header
@@ -23,6 +24,12 @@ cdef class SharedMemory(ProcessBound):
     cdef char *start
     cdef size_t size
 
+# A version that workers may read.
+@cython.final
+cdef class Era:
+    cdef uint64_t number, address
+    cdef Piece *dead                # the pieces without references that no later version has
+
 @cython.final
 cdef class Arena:
     cdef object __weakref__
@@ -31,10 +38,14 @@ cdef class Arena:
     cdef readonly size_t size, used
     cdef Py_ssize_t step_bytes      # what the present step of a move may still copy
     cdef bint is_retired            # no byte that a worker reads changes any more
+    cdef uint64_t published         # the number of the last version
+    cdef list eras                  # from the oldest to the newest
     cdef Piece *end                 # an empty piece after all others
     cdef Hole *bins[BIN_COUNT]
 
     cdef Piece *copy_of(self, const Piece *original) except NULL
+    cdef int begin_era(self, uint64_t address) except -1
+    cdef int end_era(self, Py_ssize_t index) except -1
 
 cdef void give_back(Piece *piece) noexcept
 

@@ -3,6 +3,9 @@
 
 Pieces and holes follow each other without gaps, and neighbouring holes merge (Knuth's boundary tags). A *bin* lists the holes
 of one size, or of one power of two above SMALL_COUNT units. The GIL protects all of this.
+
+A version holds no references, or each write would have to count those of all children on its path. Instead, a piece that has lost
+its last reference waits until all versions of its lifetime have ended (Ramalhete and Correia, "Hazard Eras", 2017).
 """
 cimport cython
 from cpython.exc cimport PyErr_SetFromErrno
@@ -48,8 +51,15 @@ cdef class SharedMemory(ProcessBound):
 
 
 @cython.final
+cdef class Era:
+    """See the declaration in _arena.pxd."""
+
+
+@cython.final
+@cython.no_gc
 cdef class Arena:
     def __init__(self, SharedMemory memory=None):
+        self.eras = []
         if memory is not None:
             self.memory, self.start, self.capacity = memory, <size_t>memory.start, min(memory.size, <size_t>UINT32_MAX * UNIT_BYTES)
             if populate(memory.start + HEAD_BYTES, UNIT_BYTES) != 0:
@@ -67,16 +77,43 @@ cdef class Arena:
             raise MemoryError("the shared memory of the group is full")
         unpoison(piece, size)
         memcpy(piece + 1, original + 1, original.size)
-        piece.arena, piece.references, piece.size = <PyObject *>self, 1, original.size
+        piece.arena, piece.references, piece.size, piece.birth = <PyObject *>self, 1, original.size, self.published + 1
         if self.used == 0:      # together, the pieces have one reference
             Py_XINCREF(piece.arena)
         self.used += size
         self.step_bytes -= size
         return piece
 
+    cdef int begin_era(self, uint64_t address) except -1:
+        """Keeps all pieces that have a reference now, until the era ends."""
+        cdef Era era = Era()
+        era.number, era.address = self.published + 1, address
+        self.eras.append(era)
+        self.published = era.number
+        return 0
+
+    cdef int end_era(self, Py_ssize_t index) except -1:
+        cdef Piece *piece = (<Era>self.eras[index]).dead
+        cdef Piece *following
+        del self.eras[index]
+        while piece != NULL:
+            following = <Piece *>piece.arena
+            _bury(self, piece, index)
+            piece = following
+        return 0
+
 
 cdef void give_back(Piece *piece) noexcept:
     cdef Arena arena = <Arena>piece.arena
+    _bury(arena, piece, len(arena.eras))
+
+
+cdef inline void _bury(Arena arena, Piece *piece, Py_ssize_t eras) noexcept:
+    """Frees a piece, unless one of the first `eras` has it."""
+    cdef Era last = <Era>arena.eras[eras - 1] if eras else None
+    if last is not None and piece.birth <= last.number:
+        piece.arena, last.dead = <PyObject *>last.dead, piece
+        return
     arena.used -= sizeof(Piece) + piece.size
     poison(piece + 1, piece.size)
     if arena.memory is None:

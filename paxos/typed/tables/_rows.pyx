@@ -115,10 +115,6 @@ cdef inline const uint8_t *_limit(const Piece *block) noexcept:
     return _first(block) + block.size
 
 
-cdef inline bint _is_shared(const Piece *piece) noexcept:
-    return piece.references > 1 or piece.arena != NULL
-
-
 cdef inline Piece *_new_piece(size_t size) except NULL:
     cdef Piece *piece = <Piece *>PyMem_Malloc(sizeof(Piece) + size) if size < UINT32_MAX else NULL
     if piece == NULL:
@@ -127,10 +123,10 @@ cdef inline Piece *_new_piece(size_t size) except NULL:
     return piece
 
 
-cdef Piece *_new_block(const uint8_t *start, const uint8_t *end) except NULL:
-    cdef Piece *block = _new_piece(end - start)
-    _write(<uint8_t *>_first(block), start, end)
-    return block
+cdef Piece *_piece_of(const uint8_t *start, const uint8_t *end) except NULL:
+    cdef Piece *piece = _new_piece(end - start)
+    _write(<uint8_t *>_first(piece), start, end)
+    return piece
 
 
 cdef TreeNode *_new_node(int level) except NULL:
@@ -170,9 +166,12 @@ cdef TreeNode *_part(const TreeNode *node, int start) except NULL:
 cdef inline int _unshare(Piece **link) except -1:
     """Replaces a node by a copy, unless it may be changed."""
     cdef Piece *node = link[0]
-    if _is_shared(node):
+    if node.references > 1:
         link[0] = <Piece *>_part(<TreeNode *>node, 0)
-        _release(node, True)
+        node.references -= 1
+    elif node.arena != NULL:
+        link[0] = _piece_of(_first(node), _limit(node))
+        _release(node, False)   # the copy has taken over the children
     return 0
 
 
@@ -546,7 +545,7 @@ cdef class Rows(Tree):
         cdef Py_ssize_t offset = entry.start - _first(block), growth = size - (entry.end - entry.start)
         cdef Py_ssize_t block_size = block.size + growth
         cdef Piece *changed = block
-        cdef bint is_shared = _is_shared(block)
+        cdef bint is_shared = block.references > 1 or block.arena != NULL
         if growth or is_shared:
             changed = _new_piece(block_size)
             at = _write(<uint8_t *>_first(changed), _first(block), entry.start)
@@ -623,10 +622,10 @@ cdef class Rows(Tree):
         cdef Entry first
         self.last_key = None
         if self.root == NULL:
-            return self.add_root(_new_block(start, end), 0)
+            return self.add_root(_piece_of(start, end), 0)
         self.make_space(0)
         _parse(&first, start, end)
-        _insert(self.path.nodes[0], self.path.at[0] + 1, _new_block(start, end), _rank(first.key, first.row, first.end))
+        _insert(self.path.nodes[0], self.path.at[0] + 1, _piece_of(start, end), _rank(first.key, first.row, first.end))
         self.path.at[0] += 1
         return 0
 
@@ -664,7 +663,7 @@ cdef class Rows(Tree):
         self.add_block(cut, _limit(block))
         block.size = cut - _first(block)
         _advance(&self.path, 0, BACKWARD)
-        _replace_block(&self.path, _new_block(_first(block), cut))      # frees the unused part
+        _replace_block(&self.path, _piece_of(_first(block), cut))      # frees the unused part
         self.split_block()
         _advance(&self.path, 0, FORWARD)
         return self.split_block()

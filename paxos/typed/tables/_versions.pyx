@@ -12,7 +12,7 @@ cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 from libc.errno cimport EAGAIN, errno
 from libc.string cimport memcpy
-from paxos.typed.tables._arena cimport Arena
+from paxos.typed.tables._arena cimport Arena, Era
 from paxos.typed.tables._rows cimport TreeNode
 from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
 
@@ -34,7 +34,7 @@ cdef extern from "<sys/socket.h>":
     int MSG_DONTWAIT
 
 cdef enum:
-    ARENA_FORMAT = 1                # raise it with each change of these structs, of Piece, of TreeNode, or of the entries
+    ARENA_FORMAT = 2                # raise it with each change of these structs, of Piece, of TreeNode, or of the entries
     CHECK_NS = 100_000_000          # between two checks of a worker that its node lives
 
 cdef int64_t SILENT_NS = 3_000_000_000
@@ -68,14 +68,13 @@ cdef class RowVersions:
     cdef Arena arena
     cdef Head *head
     cdef dict states
-    cdef dict kept                  # by the address of each version: the rows that keep it alive
     cdef list pages
     cdef Rows version
     cdef uint64_t layout_changes
 
     def __init__(self, Arena arena not None, dict states not None):
         self.arena, self.head, self.states = arena, <Head *>arena.memory.start, states
-        self.kept, self.pages, self.version = {}, [], Rows()
+        self.pages, self.version = [], Rows()
         self.head.format, self.head.base = ARENA_FORMAT, arena.start
 
     def add(self, SharedMemory page not None):
@@ -88,14 +87,14 @@ cdef class RowVersions:
     def publish(self, uint64_t applied, bytes facts not None):
         cdef Summary summary = Summary(self.head.number + 1, applied, 0)
         cdef Py_ssize_t size = sizeof(Summary) + len(facts)
-        cdef list kept = []
+        cdef list sections = []
         cdef Rows rows
         if self.head.is_retired or not move_rows(self.states, self.arena, 0):
             raise RuntimeError("the rows are not in this arena")
         for state in self.states.values():
             summary.layout_changes += <uint64_t>state.layout_changes
             for rows in (<dict?>state.sections).values():
-                kept.append(rows.copy())
+                sections.append(rows)
                 size += sizeof(Section) + len(rows.zones) * sizeof(int64_t)
         if summary.layout_changes != self.layout_changes:
             self.version.swap(LAYOUTS, msgspec.msgpack.encode({id_: each.present().layout() for id_, each in self.states.items()}))
@@ -104,7 +103,7 @@ cdef class RowVersions:
         cdef char *at = _put(PyBytes_AS_STRING(data), &summary, sizeof(Summary))
         cdef Section section
         cdef int64_t zone
-        for rows in kept:
+        for rows in sections:
             section = Section(<size_t>rows.root, rows.count, rows.size, rows.checksum)
             at = _put(at, &section, sizeof(Section))
             for zone in rows.zones:
@@ -113,8 +112,7 @@ cdef class RowVersions:
         self.version.swap(STATE, data)
         self.arena.step_bytes = self.arena.capacity
         self.version.move(self.arena)
-        kept.append(self.version.copy())
-        self.kept[<size_t>self.version.root] = kept
+        self.arena.begin_era(<size_t>self.version.root)
         self.replace(<size_t>self.version.root)
 
     def withdraw(self):
@@ -127,9 +125,10 @@ cdef class RowVersions:
 
     cdef free(self):
         cdef uint64_t version
-        for address in [*self.kept]:
-            if (version := address) != self.head.version and not self.is_pinned(version):
-                del self.kept[address]
+        for index in range(len(self.arena.eras) - 1, -1, -1):
+            version = (<Era>self.arena.eras[index]).address
+            if version != self.head.version and not self.is_pinned(version):
+                self.arena.end_era(index)
 
     cdef bint is_pinned(self, uint64_t version) except -1:
         for page in self.pages:

@@ -41,6 +41,7 @@ class Host(ExitStack):
         self.file = self.enter_context(memory_file(capacity))
         self.arena = Arena(SharedMemory(self.file.fileno(), capacity, True))
         self.versions = RowVersions(self.arena, self.states)
+        self.callback(self.versions.retire)
         seal(self.file, writes=True)
 
     def publish(self) -> None:
