@@ -8,6 +8,8 @@ _FILLING = "test typed/tables/test_filling.py::test_"
 _INDEXES = "test typed/tables/test_index_model.py::test_each_index_equals_a_sort_of_its_table"
 _JOURNAL = "test typed/tables/test_journal.py::test_"
 _CHECK = "test group/checks/test_checks.py::test_one_different_row_stops_its_node"
+_VERSIONS = "test typed/tables/test_versions.py::test_"
+_SEATS = "test remote/server/test_seats.py::test_"
 
 TABLES = (
     Mutant(
@@ -177,6 +179,38 @@ TABLES = (
         "block.references > 1",
         "False",
         hunt=_MODEL + "rows_follow_a_dict_and_their_copies_stay",
+    ),
+    Mutant(
+        "pins-are-ignored",
+        "99: the node frees a version that a worker reads",
+        "typed/tables/_versions.pyx:free",
+        " and not self.is_pinned(version)",
+        "",
+        hunt=_VERSIONS + "a_pin_holds_at_most_one_copy_until_it_ends",
+    ),
+    Mutant(
+        "retired-arena-changes",
+        "99: the node writes into a pinned version after it has ended the seats",
+        "typed/tables/_versions.pyx:retire",
+        "self.arena.is_retired = True",
+        "pass",
+        hunt=_VERSIONS + "pinned_versions_and_copies_follow_their_dicts",
+    ),
+    Mutant(
+        "seat-needs-no-backup-right",
+        "99: a user who may only run queries maps all rows",
+        "remote/server/seats.py:_admit",
+        "{READ, BACKUP}",
+        "{READ}",
+        hunt=_SEATS + "only_a_user_that_may_read_all_rows_gets_them",
+    ),
+    Mutant(
+        "revoked-user-keeps-arena",
+        "99: a user sees later writes after the loss of a right",
+        "remote/server/seats.py:check_rights",
+        "rows.retire()",
+        "pass",
+        hunt=_SEATS + "a_revoked_user_sees_no_later_write",
     ),
     Mutant(
         "digest-lacks-tables",

@@ -48,6 +48,8 @@ RESERVED_BYTES: Final = 4 << 30
 SPARE_BYTES: Final = 64 << 20
 #: One step of a move takes a few milliseconds.
 STEP_BYTES: Final = 4 << 20
+#: The changes of one turn move at once, so that workers always have a version. More than this many bytes move in steps.
+TURN_BYTES: Final = 64 << 20
 #: After so many steps, the memory that the rows have left goes back to the system.
 TRIM_STEPS: Final = 4
 IDLE_SECONDS: Final = 60
@@ -139,7 +141,7 @@ class Seats:
         with memory_file(PAGE_BYTES) as file, ExitStack() as undo:
             seal(file, writes=False)
             page, line = SharedMemory(file.fileno(), PAGE_BYTES, False), undo.enter_context(rows.board.add_seat())
-            rows.users.add((user, digest))
+            rows.users.add((user, b"" if user.nopass else digest))  # or each new password would add an entry
             arena, board = rows.files
             reply = encode(self._describe(rows.group))
             socket.send_fds(sock, [reply], [each.fileno() for each in (arena, file, board, line)])
@@ -281,7 +283,7 @@ class SharedRows:
             if now is None and self._published is not None:
                 versions.withdraw()
                 self.board.published(None)
-                self._published = None
+                self._is_moving, self._published = True, None
         except MemoryError:
             self.retire()
 
@@ -295,7 +297,7 @@ class SharedRows:
 
     def _move(self, arena: Arena) -> bool:
         """Does one step. In a long move, the copies of the rows must follow, or they would keep the old memory."""
-        is_done = move_rows(self.states, arena, STEP_BYTES)
+        is_done = move_rows(self.states, arena, STEP_BYTES if self._is_moving else TURN_BYTES)
         if self._is_moving or not is_done:
             self._is_moving = not is_done
             self._maker.renew_branch()

@@ -157,6 +157,7 @@ cdef inline const char *_get(const char *at, void *data, size_t size) noexcept:
 
 
 @cython.final
+@cython.no_gc_clear     # the guard must end before the mapping
 cdef class RowSeat:
     def __init__(self, sock, int arena, int page):
         self.sock, self.fd, self.guard = sock, sock.fileno(), Pin()

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -23,6 +24,7 @@ from paxos.remote.server import seats
 from paxos.remote.server.endpoint import SHARES_ROWS
 from paxos.typed.tables._versions import RowSeat
 from paxos.typed.tables.stored import Stored
+from paxos.typed.write_sets._write_set_applier import write_sets_of
 
 pytestmark = pytest.mark.linux_calls
 
@@ -49,6 +51,10 @@ class Notes(paxos.Replicated):
     def write(self, count: int, text: str) -> None:
         for number in range(count):
             self.notes[number] = Note(text, datetime.fromtimestamp(number, UTC))
+
+    @paxos.command
+    def write_in_zone(self) -> None:
+        self.notes[0] = Note("first", datetime(2030, 1, 1, tzinfo=ZoneInfo("Europe/Berlin")))
 
     @paxos.command
     def clear(self) -> None:
@@ -227,6 +233,8 @@ async def test_many_rows_move_in_steps_and_leave_when_nobody_reads(
         before, seat = arenas(), await at.seat()
         await at.write(1, "x" * 201)
         await until(lambda: shows(seat, 2000, "x" * 200), "all rows")
+        await at.write(2000, "y" * 200)
+        assert shows(seat, 2000, "y" * 200)  # a large write set leaves no gap
         seat.close()
         async with asyncio.timeout(DEADLINE):
             while arenas() > before:  # the leader's branch is busy, and must let go of the arena
@@ -284,3 +292,24 @@ async def test_a_node_that_answers_no_queries_shows_no_version(tmp_path: Path) -
         await until(lambda: shows(seat, 3, "first"), "the version is back")
         group.applier.fail(RuntimeError("bad memory"))
         assert (seat.pin(), seat.is_over) == (False, True)
+
+
+@story
+async def test_an_index_that_this_node_sorts_differently_is_not_shown(tmp_path: Path) -> None:
+    async with served(tmp_path) as at:
+        seat, group = await at.seat(), at.node._runtime.first
+        await at.node.execute(Notes.write_in_zone(), timeout=DEADLINE)
+        await until(lambda: shows(seat, 3, "first"), "entries that fit the rules of this machine")
+        (state,) = write_sets_of(group.applier.machines.system).states.values()
+        (own,) = state.own_entries.values()
+        own._own.swap(b"an entry at another moment", b"\1")
+        group.engine.poke()
+        await until(lambda: not shows(seat, 3, "first"), "no version")
+
+
+@story
+async def test_a_node_inside_a_program_shares_nothing(tmp_path: Path) -> None:
+    address = f"unix:{tmp_path}/s"
+    async with paxos.Node.open(tmp_path / "data", node_id=1, cluster=book(1), state_machine=Notes, serve=address):
+        with pytest.raises(paxos.PaxosError):
+            await asyncio.to_thread(attach, address, "an offer", UserCredentials(), "", 0, DEADLINE)
