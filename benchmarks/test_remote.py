@@ -98,7 +98,7 @@ def test_one_call_of_a_thread(report: Report, tmp_path: Path, tiny: bool) -> Non
     def call() -> None:
         with paxos.connect_sync(serve) as direct, paxos.connect_sync(serve) as linked:
             thread: Any = linked._thread._made
-            thread.direct._dial_at = math.inf
+            thread.direct._shared_until = math.inf
             for _ in range(20 if tiny else 500):
                 for name, client in ("direct", direct), ("by_link", linked):
                     for method in "execute", "read":

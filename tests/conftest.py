@@ -181,7 +181,7 @@ def silent_witnesses(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture
 def patient_clients(monkeypatch: pytest.MonkeyPatch) -> None:
     """A client waits long for a connection. Otherwise a pause of the process would send it to its next address."""
-    monkeypatch.setattr("paxos.remote.client.link._DIAL_SECONDS", ENDING_SECONDS)
+    monkeypatch.setattr("paxos.remote.client.connection._DIAL_SECONDS", ENDING_SECONDS)
 
 
 @contextlib.contextmanager

@@ -21,10 +21,11 @@ from paxos.api.waiting import LoopWaiter, ThreadAnswer
 from paxos.errors import NodeClosed
 from paxos.group.tasks.completion import Completion, complete_with
 from paxos.remote.client import writes
-from paxos.remote.client.link import Call, ClientLink
+from paxos.remote.client._session import Call
+from paxos.remote.client.failures import Kind
+from paxos.remote.client.link import ClientLink
 from paxos.remote.client.link_thread import LinkThread
 from paxos.remote.client.remote import RemoteNode
-from paxos.remote.client.routes import Routes
 from paxos.remote.rpc.cluster_identity import ClusterIdentity
 from paxos.remote.rpc.user_credentials import File, UserCredentials
 
@@ -112,8 +113,7 @@ async def _linked(
     addresses: str | Sequence[str], timeout: float, cluster_identity: ClusterIdentity, credentials: UserCredentials
 ) -> ClientLink:
     """Returns a link that has reached a node."""
-    link = ClientLink(addresses, cluster_identity, credentials)
-    return await link.follow_groups(Routes(link, once=False)).reached(timeout)
+    return await ClientLink(addresses, cluster_identity, credentials).reached(timeout)
 
 
 def connect(
@@ -132,6 +132,7 @@ def connect(
 
     :param address: ``unix:PATH`` or ``HOST:PORT``, as in the option ``serve`` of the node. With a list of addresses, the client
         uses the first node that answers. If that node is lost later, the client fails over to the next address.
+        An address may also lead to several nodes, as that of a Kubernetes service does.
         A busy client sends most writes and linearizable reads to the leader, if that is in the list.
     :param timeout: time in seconds for the first connection. A node that is starting may not answer at once.
     :param user: the user to authenticate as, if it is not ``default``. This and the next arguments apply only to TCP addresses.
@@ -196,7 +197,7 @@ class _ClientThread:
 
     def begin(self, call: Call) -> None:
         made = self._own()
-        is_blocking_read = type(call.completion) is ThreadAnswer and call.name == "READ"
+        is_blocking_read = type(call.completion) is ThreadAnswer and call.kind is Kind.QUERY
         if not (is_blocking_read and made.direct.begin(call)):
             made.begin(call)
 
@@ -260,7 +261,7 @@ class SyncClient(SyncFirstGroup):
 
 def stay_at_node(client: SyncClient) -> None:
     """Keeps a new client from following groups to other nodes, until the next fork."""
-    client._thread._own().link.follow_groups(None)
+    client._thread._own().link.router.stay_at_home()
 
 
 def connect_sync(

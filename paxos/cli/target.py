@@ -20,11 +20,11 @@ from paxos import AccessDenied, Client, ConfigError, NotAvailable, OutcomeUnknow
 from paxos.cli.config_option import config_options, has_config, setting, settings
 from paxos.cli.params import parsed, trimmed
 from paxos.config import AUTHORITIES, CATCH_UP_SECONDS, CERTIFICATE, address_text, parse_address, reachable_from
-from paxos.remote.client import link
 from paxos.remote.client.admin_calls import ask
 from paxos.remote.client.backups import FetchedBackup
+from paxos.remote.client.handles import TargetGroup
+from paxos.remote.client.link import ClientLink
 from paxos.remote.client.link_thread import LinkThread
-from paxos.remote.client.routes import Routes
 from paxos.remote.rpc.addresses import parse_endpoint
 from paxos.remote.rpc.cluster_identity import ClusterIdentity
 from paxos.remote.rpc.missing_rights import socket_advice
@@ -74,7 +74,7 @@ class Operator(Client):
 
     async def ask(self, name: str, /, timeout: float = STEP_SECONDS, **arguments: object) -> Any:
         done = self._link.loop.create_future()
-        ask(self._link, done, link.TargetGroup(), name, timeout, RPCS[name].encode(arguments))
+        ask(self._link, done, TargetGroup(), name, timeout, RPCS[name].encode(arguments))
         return await done
 
 
@@ -129,17 +129,16 @@ class Target:
         advice = "Use the node's own socket, as its user" if local else "Give another --user, or add the right"
         return RequestFailed(f"{self.address}: {error}. {advice}")
 
-    async def _connect(self) -> link.ClientLink:
-        made = link.ClientLink(self.address, ClusterIdentity(), self.credentials, STEP_SECONDS)
-        made.follow_groups(Routes(made, once=True))
+    async def _connect(self) -> ClientLink:
+        made = ClientLink(self.address, ClusterIdentity(), self.credentials, STEP_SECONDS)
         try:
             return await made.reached(5 * STEP_SECONDS)
         except (NotAvailable, AccessDenied) as error:
-            if made.all_reasons().endswith((os.strerror(errno.ECONNREFUSED), os.strerror(errno.ENOENT))):
+            if made.dialer.all_reasons().endswith((os.strerror(errno.ECONNREFUSED), os.strerror(errno.ENOENT))):
                 text = f"{self.address}: nothing listens there. If that node is down, ask another one. {_WHICH_ADDRESS}"
                 raise NotRunning(text) from error
             # Strip the link's own advice, because it refers to arguments of connect(), not to command-line options.
-            why = made.all_reasons().partition(": give connect()")[0].partition(". Check tls_ca=")[0].rstrip(".")
+            why = made.dialer.all_reasons().partition(": give connect()")[0].partition(". Check tls_ca=")[0].rstrip(".")
             usual = _TLS_ADVICE if self.credentials.tls_ca else _WHICH_ADDRESS
             if why.endswith(os.strerror(errno.EACCES)):
                 usual = socket_advice(self.address)

@@ -7,5 +7,5 @@
 
 **A write of a client.** If its connection breaks, the client sends the same batch again. The cluster applies it once.
 
-    paxos.Client --> client/writes --> client/link ==socket==> server/server --> node/calls --> the group
+    paxos.Client --> client/writes --> client/link --> a session ==socket==> server/server --> node/calls --> the group
 """

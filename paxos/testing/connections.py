@@ -18,7 +18,7 @@ from typing import Any, Final, cast
 from paxos.api.client import Client, connect
 from paxos.api.node import Node, name_address, server_of
 from paxos.errors import PaxosError
-from paxos.remote.client.link import Wire
+from paxos.remote.client.connection import NodeConnection
 from paxos.remote.server.endpoint import ServeGate
 from paxos.remote.server.server import Server
 from paxos.testing.cluster import Violation
@@ -242,7 +242,7 @@ class Connections:
 
     async def _connect(self, make: Callable[[], asyncio.BaseProtocol], path: str) -> tuple[Any, Any] | None:
         if path.startswith(_SERVES):  # all clients learn the same address, but each has its own faults
-            given = cast("Wire", make()).link.addresses[0].removeprefix("unix:")
+            given = cast("NodeConnection", make()).dialer.addresses[0].removeprefix("unix:")
             client, node = self._endpoints[given][0], int(path.removeprefix(_SERVES))
         elif path in self._endpoints:
             client, node = self._endpoints[path]

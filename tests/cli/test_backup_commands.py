@@ -24,7 +24,10 @@ from nodes import DEADLINE, book, story, until
 from paxos.cli import main
 from paxos.kv import KvServer, KvStateMachine
 from paxos.offline import restore
-from paxos.remote.client.link import Call, ClientLink, TargetGroup
+from paxos.remote.client._session import Call
+from paxos.remote.client.failures import Kind
+from paxos.remote.client.handles import TargetGroup
+from paxos.remote.client.link import ClientLink
 from paxos.remote.server.backups import BackupSender
 
 pytestmark = pytest.mark.slow
@@ -59,7 +62,7 @@ async def large_node(path: Path) -> AsyncIterator[tuple[paxos.Node, ClientLink]]
 
 
 async def backup(link: ClientLink, words: str) -> bytes:
-    link.begin(Call(part := asyncio.Future(), TargetGroup(), "BACKUP", DEADLINE, (DEADLINE, *words.split()), True))
+    link.begin(Call(part := asyncio.Future(), TargetGroup(), "BACKUP", DEADLINE, (DEADLINE, *words.split()), Kind.ONCE))
     return await backup(link, "NEXT") if isinstance(await part, list) else part.result()
 
 

@@ -36,7 +36,7 @@ from paxos.machine.context import Context
 from paxos.offline.backups.backup_reader import groups_in_backup
 from paxos.remote.metrics.page import PATHS
 from paxos.remote.rpc.events import Added, Request
-from paxos.remote.rpc.replies import BEGUN, NAME, VERSION
+from paxos.remote.rpc.replies import NAME, VERSION
 from paxos.remote.rpc.rpcs import RPCS
 from paxos.typed.codec.class_codec import stands_for
 from paxos.typed.declarations import rules_of
@@ -231,8 +231,8 @@ def _session(*commands: list[bytes]) -> bytes:
     return CUT.join([b"AUTH u password\n", *(SPACE.join(each) if each[1:] else each[0] + b"\n" for each in commands)])
 
 
-def _call(name: bytes, *words: bytes, group: bytes = b"") -> list[bytes]:
-    return [b"CALL", b"1", group, name, b"1.0", *words]
+def _call(name: bytes, *words: bytes, group: bytes = b"", header: bytes = b"1.0") -> list[bytes]:
+    return [b"CALL", b"1", group, name, header, *words]
 
 
 def serve() -> list[bytes]:
@@ -242,7 +242,7 @@ def serve() -> list[bytes]:
         _call(b"PROPOSE", b"0", b"Box", put), _call(b"PROPOSEMANY", b"", b"", put, put), _call(b"ABANDON", expiry, b"key"),
         _call(b"PROPOSE", b"", b"Shop", Shop.place(1, Order()).data, group=b"shop"),
         _call(b"KEYED", expiry, b"", b"Box", b"key", put), _call(b"BATCH", expiry, b"", b"", NAME.pack(b"", 1, 0), put),
-        _call(b"BATCH", expiry + BEGUN, b"", b"", NAME.pack(b"", 2, 0), put, put),
+        _call(b"BATCH", expiry, b"", b"", NAME.pack(b"", 2, 0), put, put, header=b"1.0 x2.0 g0 a0:1 M B"),
         _call(b"READ", b"", b"Box", b"linearizable", b"", b"1", Box.echo([1]).data),
         _call(b"READ", b"0", b"", b"stale", b"1.5", b"3", Box.echo(Key()).data),
         _call(b"EVENTS", msgspec.msgpack.encode(Request(1, True, [Added(1, b"t", None, 0, ("Box",))], [2]))),

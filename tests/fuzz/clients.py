@@ -53,7 +53,7 @@ def _is_whole(data: bytes, number: int) -> bool:
         parsed = parser.gets()
     except hiredis.ProtocolError, TypeError, MemoryError:
         return False
-    return type(parsed) is list and len(parsed) in (2, 3) and parsed[0] == number and not parser.has_data()
+    return type(parsed) is list and len(parsed) >= 2 and parsed[0] == number and not parser.has_data()
 
 
 class _Handler(socketserver.BaseRequestHandler):
@@ -155,7 +155,7 @@ def _connect(client: Any) -> Any:
         return paxos.connect_sync(client._thread._addresses, timeout=timeout).close()
 
     async def connect() -> None:
-        await (await paxos.connect(client._link.addresses, timeout=timeout)).close()
+        await (await paxos.connect(client._link.dialer.addresses, timeout=timeout)).close()
 
     return connect()
 

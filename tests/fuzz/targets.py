@@ -129,8 +129,9 @@ TARGETS = {
         large=app_seeds.large_backups, nightly=True,
     ),
     "serve": Target(
-        "connections", (VALUES[0], *CALLS, *SYSTEM, *PORT, "remote/server/[ersv]*"), app_seeds.serve, 1024,
-        ("remote/server/server.py:_run", "len(args) < _ARGUMENTS or ", ""),
+        "connections", (VALUES[0], *CALLS, *SYSTEM, *PORT, "remote/server/[ehrsv]*", "remote/server/_dispatch"),
+        app_seeds.serve, 1024,
+        ("remote/server/server.py:_run_plain_command", " and len(args) == 2 and ", " and "),
         ("nan", "inf", "-1", "1e308", "4294967295", "18446744073709551616", "null"), app_seeds.large_serve, nightly=True,
     ),
     "redis": Target(

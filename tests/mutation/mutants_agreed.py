@@ -321,9 +321,9 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "query-stays-at-an-old-node",
         "84: a client gives up a query that another node has",
-        "remote/client/link.py:may_try_other_node",
-        'self.name == "READ"',
-        "False",
+        "remote/client/failures.py",
+        "Kind.QUERY:         (_NEXT, _NEXT, _NEXT,",
+        "Kind.QUERY:         (_NEXT, _NEXT, _END,",
         hunt="test typed/releases/test_mixed_calls.py::test_a_client_asks_the_other_nodes_for_a_query_that_one_lacks",
     ),
     Mutant(

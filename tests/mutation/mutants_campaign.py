@@ -102,16 +102,16 @@ CAMPAIGN: Final[tuple[Mutant, ...]] = (
     _events(
         "link-trusts-a-silent-node",
         "liveness: a subscriber waits for ever on a connection that loses all bytes",
-        "remote/client/link.py:is_late",
-        "call.hold_seconds + GRACE_SECONDS",
-        "1e9 * call.hold_seconds + GRACE_SECONDS",
+        "remote/client/_session.pyx",
+        "+ call.hold + self.round_trip",
+        "+ 1e9 * call.hold + self.round_trip",
     ),
     _events(
         "link-stays-after-a-refusal",
         "liveness: a client subscribes again at the node that is cut off",
-        "remote/client/link.py:_fail_over",
-        "nodes > 1 and not is_routed",
-        "nodes > 1 and not is_routed and not call.is_long_poll",
+        "remote/client/router.py:note_refusal",
+        "self.count_nodes(call) > 1",
+        "self.count_nodes(call) > 1 and call.kind is not Kind.POLL",
     ),
     _events(
         "backlog-beyond-the-room-lost",

@@ -124,8 +124,8 @@ OVERLOAD: Final[tuple[Mutant, ...]] = (
     Mutant(
         "lease-waits-in-its-socket",
         "91: the large calls of a client fill its connection",
-        "remote/client/link.py",
-        "not self._has_capacity(name):",
+        "remote/client/_session.pyx",
+        "not self.has_capacity(group.name):",
         "False:",
         hunt=_QUEUE + "test_the_large_calls_of_a_client_do_not_fill_its_connection",
     ),
@@ -253,9 +253,9 @@ OVERLOAD: Final[tuple[Mutant, ...]] = (
     Mutant(
         "one-group-takes-the-window-of-a-client",
         "91: the large writes of one group hold back those of the client's other groups",
-        "remote/client/link.py:_has_capacity",
-        "self._window_bytes.get(group, 0) * len(self._window_bytes)",
-        "sum(self._window_bytes.values())",
+        "remote/client/_session.pyx",
+        "self.window_bytes.get(group, 0) * len(self.window_bytes)",
+        "sum(self.window_bytes.values())",
         hunt=_QUEUE + "test_the_large_writes_of_one_group_leave_room_for_another",
     ),
 )

@@ -50,7 +50,9 @@ def test_wait_ready_names_the_nodes_that_a_new_cluster_lacks(tmp_path: Path) -> 
                     await until(partial(has_few_tasks, each), "the tasks of the calls have ended")
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("paxos.remote.client.link.GRACE_SECONDS", DEADLINE)  # on a busy machine, the node may answer late
+        patch.setattr(
+            "paxos.remote.client.failures.GRACE_SECONDS", DEADLINE
+        )  # on a busy machine, the node may answer late
         patch.setattr("paxos.api.waiting.GRACE_SECONDS", DEADLINE)
         with paxos.SyncNode.open(tmp_path / "2", node_id=2, cluster=cluster, state_machine=Sum) as other:
             asyncio.run(main())

@@ -14,7 +14,7 @@ from paxos.offline.backups.restore_group import GroupRestore
 from paxos.offline.replay import GroupSource
 from paxos.offline.stopped_node import silent
 from paxos.remote.client.admin_calls import ask
-from paxos.remote.client.link import TargetGroup
+from paxos.remote.client.handles import TargetGroup
 from paxos.remote.rpc.rpcs import RPCS
 from paxos.testing import SimCluster
 from paxos.testing.cluster import Violation

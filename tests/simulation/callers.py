@@ -128,7 +128,9 @@ class Callers:
         sim.connections.watch_requests(self._count_calls)
 
     def _count_calls(self, data: bytes) -> None:
-        self.hits["requests to the leader"] += data.count(b"LEADERCALL")
+        links = [caller.client._link for caller in self.clients if caller.client is not None]
+        in_flight = [call for link in links for each in link.dialer.connections for call in each.calls.values()]
+        self.hits["requests to the leader"] += any(call.at_leader for call in in_flight)
 
     async def end_faults(self) -> None:
         """Ends the faults when their time is over."""

@@ -300,7 +300,7 @@ def eager_clients(eager: bool) -> AbstractContextManager[object]:
     """Lets all clients go to the leader at once, and soon again. Most would otherwise end before they do."""
     if not eager:
         return nullcontext()
-    return patch.multiple("paxos.remote.client.routes", BUSY_REQUESTS=1, _AVOID_LEADER_SECONDS=0.2)
+    return patch.multiple("paxos.remote.client.router", BUSY_REQUESTS=1, _AVOID_LEADER_SECONDS=0.2)
 
 
 def has_eager_clients(seed: int) -> bool:
@@ -666,14 +666,14 @@ class ClientCalls:
         if caller.client is None:
             return
         link, request = caller.client._link, self._new_request(caller, group, "execute")
-        own = link.wire
+        own = link.router.home.own
         await self._write(caller, group, "execute", [request], timeout)
         if (place := _place_in(request.outcomes[-1], request)) is None:
             return
         query = Journal.since(1 << 30) if self._is_typed(group) else b"%d" % (1 << 30)
         with suppress(Refused):
             (length,) = await self._call(caller, group, "read", query, timeout, consistency="stale")
-            if own is not None and link.wire is own and not (link.routes or link.closed):
+            if own is not None and link.router.home.own is own and not (link.router.route(group).place or link.closed):
                 self.hits["stale reads after a write"] += 1
                 if length < place + (not isinstance(request.outcomes[-1], Declined)):
                     raise Violation(

@@ -8,14 +8,15 @@ from typing import Any
 import hiredis
 
 from nodes import until
+from paxos.group.tasks.verdict import verdict_of
 from paxos.remote.rpc.replies import LIMITS, encode
 
-Answer = Callable[[list[bytes]], bytes | None]
+Answer = Callable[[list[bytes]], bytes | Exception | None]
 
 
 class Fake:
     """Listens like a node. ``answer`` gets the words of each call, and returns the reply. None: the node says nothing.
-    b"": it ends the connection."""
+    b"": it ends the connection. An error is sent with its verdict."""
 
     def __init__(self, path: Path, answer: Answer, greeting: bytes = b"") -> None:
         self.address = f"unix:{path}"
@@ -59,6 +60,8 @@ class FakeConnection(asyncio.Protocol):
                 self._transport.write(self._node.greeting)
             elif reply == b"":
                 self._transport.abort()
+            elif isinstance(reply, Exception):
+                self._transport.write(encode([int(words[1]), reply, int(verdict_of(reply))]))
             elif reply is not None:
                 self._transport.write(b"*2\r\n:%b\r\n%b" % (words[1], reply))
 

@@ -1,18 +1,11 @@
 """Changes what a node sends on one connection."""
 
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
 
 
 def change_replies(connection: Any, change: Callable[[bytes], bytes]) -> None:
-    """Sends ``change(reply)`` in place of each later reply."""
-    outbox = connection.outbox
-
-    class Changing:
-        def __getattr__(self, name: str) -> Any:
-            return getattr(outbox, name)
-
-        def answer(self, data: bytes, cost: int) -> None:
-            outbox.answer(change(data), cost)
-
-    connection.outbox = Changing()
+    """Sends ``change(replies)`` in place of the replies of each later write."""
+    writer = connection.outbox.writer
+    connection.outbox.writer = SimpleNamespace(write=lambda data: writer.write(change(data)))

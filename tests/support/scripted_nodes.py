@@ -13,9 +13,13 @@ import hiredis
 import msgspec
 import pytest
 
-from paxos.remote.client.link import ClientLink, TargetGroup
+from paxos.group.tasks.verdict import verdict_of
+from paxos.remote.client._session import PROBE_ID
+from paxos.remote.client.handles import TargetGroup
+from paxos.remote.client.link import ClientLink
+from paxos.remote.client.names import HostName
 from paxos.remote.client.remote import RemoteGroup
-from paxos.remote.client.silence import ALIVE, CUT_OFF, PROBE_ID
+from paxos.remote.rpc._packing import RequestHeader
 from paxos.remote.rpc.cluster_identity import ClusterIdentity, Identity
 from paxos.remote.rpc.replies import encode
 from paxos.remote.rpc.user_credentials import UserCredentials
@@ -39,13 +43,16 @@ class Sent:
     socket: Socket
     number: int
     group: bytes
+    """The name. If the request has an id, a space and that id follow."""
     name: str
     timeout: float
     args: list[bytes]
+    header: RequestHeader
 
-    def answer(self, *reply: object) -> None:
-        """Sends a result or an error, and perhaps the id of the group."""
-        self.socket.reply([self.number, *reply])
+    def answer(self, answer: object, group_id: int = 0) -> None:
+        """Sends a result or an error, with its verdict."""
+        verdict = int(verdict_of(answer)) if isinstance(answer, Exception) else 0
+        self.socket.reply([self.number, answer, verdict, group_id])
         self.socket.net.advance()
 
 
@@ -62,15 +69,16 @@ class Socket:
         assert self.open
         self.writes += 1
         (reader := hiredis.Reader()).feed(data)
-        for _, number, group, name, timeout, *args in iter(reader.gets, False):
+        for _, number, group, name, text, *args in iter(reader.gets, False):
             greeting = self.net.nodes[self.node]
             if int(number) == PROBE_ID:
                 self.probes.append(round(self.net.time() - START_SECONDS, 3))
                 if self.node not in self.net.silent:
-                    self.reply(CUT_OFF if self.node in self.net.cut_off else ALIVE)
+                    self.reply([PROBE_ID, int(self.node not in self.net.cut_off)])
             elif name != b"HELLO" or greeting is None:
-                seconds = round(float(timeout.split()[0]), 3)
-                self.net.sent.append(Sent(self, int(number), group, name.decode(), seconds, args))
+                header = RequestHeader(text)
+                group += b" %d" % header.group_id if header.group_id else b""
+                self.net.sent.append(Sent(self, int(number), group, name.decode(), header.timeout, args, header))
             else:
                 self.reply([int(number), msgspec.json.encode(greeting) if type(greeting) is Identity else greeting])
 
@@ -179,11 +187,16 @@ class Net(asyncio.BaseEventLoop):
 @pytest.fixture
 def net(monkeypatch: pytest.MonkeyPatch) -> Iterator[Net]:
     monkeypatch.setattr(
-        "paxos.remote.client.link.keep_alive", lambda socket, *times: setattr(socket, "keep_alive", times)
+        "paxos.remote.client.connection.keep_alive", lambda socket, *times: setattr(socket, "keep_alive", times)
     )
     monkeypatch.setattr(
-        "paxos.remote.client.link.limit_retransmission", lambda socket, limit: setattr(socket, "limit", limit)
+        "paxos.remote.client.connection.limit_retransmission", lambda socket, limit: setattr(socket, "limit", limit)
     )
+
+    async def resolve(name: HostName, seconds: float) -> list[str]:
+        return [name._host]
+
+    monkeypatch.setattr(HostName, "resolve", resolve)
     made = Net()
     try:
         yield made

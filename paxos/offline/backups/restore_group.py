@@ -35,7 +35,6 @@ from paxos.errors import (
 )
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore, Manifest
 from paxos.group.checkpoints.snapshot import Cut, Writing, has_checkpoints
-from paxos.group.system.group_names import format_for, needs_upgrade
 from paxos.group.system.recorded_schemas import RecordedSchemas
 from paxos.group.system.records import SYSTEM_ID, NewEpoch
 from paxos.machine.statemachine import StateMachineFactory
@@ -43,10 +42,11 @@ from paxos.node.cluster.group_restorer import SeedPlan
 from paxos.offline.rehearsal import Rehearsal, replayed
 from paxos.offline.replay import GroupSource, OfflineReplica, machines_of, scratch_files
 from paxos.remote.client.admin_calls import ask
-from paxos.remote.client.link import ClientLink, TargetGroup
+from paxos.remote.client.handles import TargetGroup
+from paxos.remote.client.link import ClientLink
 from paxos.remote.client.link_thread import LinkThread
 from paxos.remote.rpc.cluster_identity import ClusterIdentity
-from paxos.remote.rpc.rpcs import RPCS, lacks_format
+from paxos.remote.rpc.rpcs import RPCS
 from paxos.remote.rpc.user_credentials import UserCredentials
 from paxos.typed.releases.fitting import check_fit, is_unrelated, revived_names
 from paxos.typed.releases.schema import schema_of
@@ -138,7 +138,6 @@ class GroupRestore:
             "kind": self._kind,
             "voters": None if voters is None else list(voters),
         }
-        self._target["format"] = format_for(name, self._kind)
         self._ticket = secrets.token_hex(8)
         self._group = 0  # the id of the new group, after BEGINRESTORE has answered
 
@@ -150,12 +149,7 @@ class GroupRestore:
         replaying = source.without_code() if source.is_typed else factory
         if replaying is None:
             raise ConfigError(f"{group_title(source.name)} takes bytes, so give its class as the factory")
-        try:
-            plan = msgspec.json.decode(await self._call("PLANRESTORE", CALL_SECONDS, **self._target), type=SeedPlan)
-        except ConfigError as error:
-            if lacks_format(error):
-                raise needs_upgrade(self._name, self._kind) from None
-            raise
+        plan = msgspec.json.decode(await self._call("PLANRESTORE", CALL_SECONDS, **self._target), type=SeedPlan)
         if not has_checkpoints(machines_of(replaying)):  # after the plan, because the node may forbid a second object
             raise ConfigError(f"{group_title(source.name)} cannot be brought back: give it snapshot() and restore()")
         with scratch_files() as files, replayed(source, replaying, revision, None, report) as copy:

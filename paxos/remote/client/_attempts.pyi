@@ -13,7 +13,9 @@ from paxos.errors import OutcomeUnknown
 from paxos.group.calls._caller import Ticket
 from paxos.group.tasks.completion import Completion
 from paxos.remote.client._collector import CallList
-from paxos.remote.client.link import Arg, Call, ClientLink, ReportedLimits, TargetGroup
+from paxos.remote.client._session import Call
+from paxos.remote.client.handles import Arg, ReportedLimits, TargetGroup
+from paxos.remote.client.link import ClientLink
 from paxos.remote.rpc.replies import Limits
 
 __test__: dict[str, str]
@@ -39,11 +41,12 @@ def batch_limits(limits: Limits, has_keys: bool, waiting: int) -> tuple[int, int
 def open_ticket(link: ClientLink, has_keys: bool) -> Ticket: ...
 def batch_call(
     completion: Completion, group: TargetGroup, args: tuple[Arg, ...], ticket: Ticket | None, keys: list[bytes] | None,
-    values: list[bytes], expiry: int, moves: int | None, timeout: float, left: float, is_mixed: bool, has_begun: bool,
+    values: list[bytes], expiry: int, moves: int | None, timeout: float, left: float, least: float, is_mixed: bool,
+    has_begun: bool,
 ) -> Call:  # fmt: skip
     """Returns the call of an attempt. ``args`` name the state machine and the classes.
 
-    Progress extends the ``timeout``, up to the seconds that are ``left``. ``has_begun``: load must not refuse the batch.
+    Progress extends the ``timeout``, up to the seconds that are ``left``. The first call is due in ``least`` seconds.
     """
 
 @disjoint_base

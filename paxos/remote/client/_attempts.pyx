@@ -13,16 +13,20 @@ from paxos.group.calls.deadlines import batch_length
 from paxos.group.system import caller_table
 from paxos.group.tasks.verdict import Verdict, judged
 from paxos.remote.client._lone_calls import seconds_of
-from paxos.remote.client.link import Call, ReportedLimits, class_argument
+from paxos.remote.client._session import Call
+from paxos.remote.client.failures import LEADER_WRITE_SECONDS, Kind, Way
+from paxos.remote.client.handles import LeaseClasses, ReportedLimits, class_argument
 from paxos.remote.rpc import rpcs
 from paxos.remote.rpc._packing import size_if_bytes
-from paxos.remote.rpc.replies import BEGUN, LIMITS, NAME, Limits
+from paxos.remote.rpc.replies import LIMITS, NAME, Limits
 
 FIRST_ATTEMPT_SECONDS = 2.0
 
 cdef int64_t MARGIN_NS = caller_table.MARGIN_NS, MAX_EXPIRY_NS = caller_table.MAX_EXPIRY_NS
 cdef Py_ssize_t KEY_BYTES = 36      # what a key adds to a batch in the log
 cdef object pack_name = NAME.pack, unpack_limits = LIMITS.unpack
+cdef object MIXED_BATCH = Kind.MIXED_BATCH, FIRST_ATTEMPT = Kind.FIRST_ATTEMPT, ATTEMPT = Kind.ATTEMPT
+cdef object OWN = Way.OWN, LEADER = Way.LEADER
 
 
 def bad_reply(why):
@@ -32,7 +36,7 @@ def bad_reply(why):
 cpdef usable_limits(link, group, bint has_keys, moves, double now):
     reported = group.reported
     # Without a connection, ask for new limits: the next node may be in a restored cluster, where an unsent write can run.
-    if reported is None or not link.reaches(group):
+    if reported is None or link.router.own(group.name) is None:
         return None
     if reported.moves != link.cluster_identity.moves or moves not in (None, reported.moves):
         return None
@@ -81,16 +85,16 @@ cpdef Ticket open_ticket(link, bint has_keys):
 
 
 cpdef batch_call(completion, group, tuple args, Ticket ticket, keys, list values, expiry, moves, double timeout, double left,
-                 bint is_mixed, bint has_begun):
-    expiry = b"%d%b" % (expiry, BEGUN) if has_begun else expiry
+                 double least, bint is_mixed, bint has_begun):
+    # If the leader dies, the retry of a call with a key loses a large result.
+    way = OWN if keys or type(args[1]) is LeaseClasses or least < LEADER_WRITE_SECONDS else LEADER
     if keys:
         rpc, args = "KEYED", (expiry, *args, *keys, *values)
     else:
         name = pack_name((<Ticket?>ticket).series.id, ticket.number, ticket.series.watermark)
         rpc, args = "BATCH", (expiry, *args, name, *values)
-    # A first attempt soon ends by itself. Until then, its answer may bring a result that is too large for a retry.
-    cdef bint is_long = timeout > FIRST_ATTEMPT_SECONDS
-    return Call(completion, group, rpc, timeout, args, True, moves, left - timeout, is_mixed, is_long)
+    kind = MIXED_BATCH if is_mixed else ATTEMPT if timeout > FIRST_ATTEMPT_SECONDS else FIRST_ATTEMPT
+    return Call(completion, group, rpc, timeout, args, kind, moves, left - timeout, way, has_begun)
 
 
 cdef class FirstWrite:
@@ -105,7 +109,7 @@ cdef class FirstWrite:
     def __init__(self, link, completion, group, value, key, form, owner, timeout, machine, moves=None):
         self.link, self.owner, self.moves, self.args = link, owner, moves, (machine, class_argument(owner))
         self.begun = link.loop.time()
-        self.calls = CallList(group, "" if not group.wire_name or group.bound else group.wire_name)
+        self.calls = CallList(group, "" if group.id else group.name)
         self.calls.add(completion, group, value, key, form, timeout, self.begun + seconds_of(timeout))
 
     cpdef call(self, completion):
@@ -113,7 +117,7 @@ cdef class FirstWrite:
         cdef Numbers numbers = <Numbers?>self.link.numbers
         cdef bint has_keys = len(calls.keys) > 0
         group = calls.group
-        cdef str scope = group.name if group.wire_name else ""
+        cdef str scope = group.name
         if calls.name or len(calls.untils) > 1 or numbers.has_cancelled(scope):
             return None
         if (reported := usable_limits(self.link, group, has_keys, self.moves, self.begun)) is None:
@@ -129,7 +133,7 @@ cdef class FirstWrite:
             self.close()
             return None
         return batch_call(completion, group, self.args, self.ticket, calls.keys, calls.values, self.expiry, self.moves,
-                          min(left, <double>FIRST_ATTEMPT_SECONDS), left, False, False)
+                          min(left, <double>FIRST_ATTEMPT_SECONDS), left, left, False, False)
 
     cpdef send(self):
         try:

@@ -154,7 +154,7 @@ cdef class RequestCollector(ProcessBound):
 
 cdef bint _goes_alone(RequestCollector collector, completion, group) except -1:
     """Only a request for many calls can bind a handle to its group, or leave out a call that was cancelled."""
-    return collector.expects_lone_call() and (not group.wire_name or group.bound) and not completion.done()
+    return collector.expects_lone_call() and (not group.name or group.id) and not completion.done()
 
 
 def collecting_writes(new_write):
@@ -167,7 +167,7 @@ def collecting_writes(new_write):
             calls.collector, calls.number = collector, collector.new_number()
             write.send()
             return
-        kind = group.wire_name, group.moves, owner, machine, key is None
+        kind = group.name, group.id, group.moves, owner, machine, key is None
         if (calls := collector.open.get(kind)) is None:
             write = new_write(link, completion, group, value, key, form, owner, timeout, machine)
             collector.collect_calls(kind, write.calls, write.send_collected)
@@ -184,7 +184,7 @@ def collecting_reads(new_request, new_lone):
             lone = new_lone(link, completion, group, query, form, owner, consistency, staleness, timeout, machine)
             lone.send(collector, collector.new_number())
             return
-        kind = group.wire_name, group.moves, owner, machine, consistency, staleness
+        kind = group.name, group.id, group.moves, owner, machine, consistency, staleness
         cdef CallList calls = collector.open.get(kind)
         until, send = collector.until(calls, timeout), None
         if calls is None:

@@ -9,7 +9,9 @@ from typing import Any, final
 
 from paxos.group.tasks.completion import Completion
 from paxos.remote.client._collector import RequestCollector
-from paxos.remote.client.link import Arg, Call, ClientLink, TargetGroup
+from paxos.remote.client._session import Call
+from paxos.remote.client.handles import Arg, TargetGroup
+from paxos.remote.client.link import ClientLink
 
 __test__: dict[str, str]
 

@@ -4,10 +4,12 @@ cimport cython
 from paxos.group.calls._caller cimport deliver
 
 from paxos.group.tasks.completion import complete_raised, complete_with, nanoseconds
-from paxos.remote.client.link import Call
+from paxos.remote.client._session import Call
+from paxos.remote.client.failures import Kind, Way
 from paxos.typed.codec.classes import type_name
 
 cdef double MOST_SECONDS = nanoseconds(float("inf")) / 1e9
+cdef object QUERY = Kind.QUERY, STALE = Way.STALE, LEADER = Way.LEADER
 
 
 cpdef double seconds_of(timeout) except? -1:
@@ -28,9 +30,8 @@ cdef class LoneRead:
         self.args = machine, type_name(owner), consistency, staleness, 1, query
 
     cpdef call(self):
-        call = Call(self, self.group, "READ", self.timeout, self.args, False)
-        call.forms = (self.form,)
-        return call
+        way = STALE if self.args[2] == "stale" else LEADER      # as `read_way`
+        return Call(self, self.group, "READ", self.timeout, self.args, QUERY, None, 0, way, False, (self.form,))
 
     def send(self, collector, number):
         self.collector, self.number, self.timeout = collector, number, max(seconds_of(self.timeout), 0)

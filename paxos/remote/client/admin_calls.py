@@ -2,22 +2,24 @@
 
 from collections.abc import Callable, Coroutine
 from functools import partial
-from types import NoneType
 from typing import Any, Final
 
 from paxos.alarm import ends_process
-from paxos.errors import ConfigError, NodeClosed, NotAvailable, OutcomeUnknown, Overloaded, PaxosError, UnknownGroup
+from paxos.errors import ConfigError, NodeClosed, NotAvailable, Overloaded, PaxosError, UnknownGroup
 from paxos.group.members.member_table import Members
-from paxos.group.system.group_names import format_for, needs_upgrade
 from paxos.group.tasks.completion import NOBODY, Completion, Then, complete, complete_with, nanoseconds
 from paxos.group.tasks.retry import Retry
 from paxos.group.tasks.runner import Future, run_call
 from paxos.group.tasks.subscriptions import ENDED
+from paxos.group.tasks.verdict import Verdict, verdict_of
 from paxos.logger import logger
-from paxos.remote.client.link import Call, ClientLink, TargetGroup
+from paxos.remote.client._session import Call
+from paxos.remote.client.failures import Kind, Way
+from paxos.remote.client.handles import TargetGroup
+from paxos.remote.client.link import ClientLink
 from paxos.remote.rpc.rights import FOR_PROGRAMS
-from paxos.remote.rpc.rpcs import RPCS, Created, RpcEffect, lacks_format
-from paxos.status import GroupInfo, Leader
+from paxos.remote.rpc.rpcs import RPCS, Created, RpcEffect
+from paxos.status import Leader
 
 #: ``post(begin, done, *arguments)`` calls ``begin(link, done, *arguments)`` in the event loop of a link.
 Post = Callable[..., None]
@@ -30,21 +32,20 @@ _PAUSE_SECONDS: Final = 0.25
 
 def ask(link: ClientLink, done: Completion, group: TargetGroup, name: str, timeout: float, arguments: bytes) -> None:
     """Sends the call ``RPCS[name]``. Raises ConfigError if the client cannot tell which node the caller means."""
-    rpc = RPCS[name]
-    if rpc.effect is RpcEffect.NODE and len(link.addresses) > 1:
+    rpc, addresses = RPCS[name], link.dialer.addresses
+    if rpc.effect is RpcEffect.NODE and len(addresses) > 1:
         raise ConfigError(
-            f"this call concerns one node, but the client may use any of {link.addresses}. Nothing was sent. Connect "
+            f"this call concerns one node, but the client may use any of {addresses}. Nothing was sent. Connect "
             "another client with only the address of the node that you mean"
         )
     if rpc.effect is RpcEffect.REPEATABLE:
         run_call(_Steps(link, group, name, timeout).ask(name, arguments), done)
         return
-    moves, changes = _moves_for(link, name), rpc.effect is not RpcEffect.NONE
-    describes_node = name == "STATUS" and not group.wire_name and len(link.addresses) == 1
-    done, pinned = Then(done, rpc.decode), rpc.effect is RpcEffect.NODE or describes_node
-    link.begin(
-        Call(done, group, name, timeout, (arguments,), changes, moves=moves, hold_seconds=rpc.hold, pinned=pinned)
-    )
+    way = Way.GIVEN if rpc.effect is RpcEffect.NODE else Way.OWN
+    if name == "STATUS":  # it describes a node, so the node that the user gave should answer
+        way = Way.GIVEN if not group.name and len(addresses) == 1 else Way.HOME
+    done, kind = Then(done, rpc.decode), Kind.READ if rpc.effect is RpcEffect.NONE else Kind.ONCE
+    link.begin(Call(done, group, name, timeout, (arguments,), kind, _moves_for(link, name), way=way, hold=rpc.hold))
 
 
 def _moves_for(link: ClientLink, name: str) -> int | None:
@@ -64,15 +65,13 @@ class _Steps:
         link, rpc = self._link, RPCS[name]
         while True:
             reply: Future[bytes] = Future()
-            left, changes = max(self.retry.until - link.loop.time(), 0), rpc.effect is not RpcEffect.NONE
-            call = Call(reply, self._group, name, left, (arguments,), changes, self._moves, is_repeated=True)
-            link.begin(call)
+            kind = Kind.READ if rpc.effect is RpcEffect.NONE else Kind.REPEATABLE
+            left = max(self.retry.until - link.loop.time(), 0)
+            link.begin(call := Call(reply, self._group, name, left, (arguments,), kind, self._moves))
             try:
                 return rpc.decode(await reply)
             except PaxosError as error:
-                # An unexpected error at the node has the cause PaxosError. The next attempt would meet the same fault.
-                may_pass = isinstance(error, OutcomeUnknown) and type(error.__cause__) in (NoneType, ConnectionError)
-                is_final = not may_pass or link.closed or call.moves != link.cluster_identity.moves
+                is_final = verdict_of(error) is not Verdict.UNKNOWN or link.closed
                 pause = self.retry.after(error, link.loop.time(), final=is_final)
             finally:
                 self._moves = call.moves
@@ -84,31 +83,11 @@ def create_group(
 ) -> None:  # fmt: skip
     """Begins a call of ``create_group``. Its result is the id of the group."""
 
-    async def find(steps: _Steps) -> int:
-        """A node of an older release must not propose this group, but it may have the group already."""
-        groups: list[GroupInfo] = await steps.ask("GROUPS", RPCS["GROUPS"].encode({}))
-        for group in groups:
-            if (group.name, group.kind) == (name, kind) and not group.dropping:
-                return group.id
-        raise needs_upgrade(name, kind)
-
     async def create() -> int:
-        needed = format_for(name, kind) if isinstance(name, str) and isinstance(kind, str) else 0
         steps, since = _Steps(link, first, "CREATEGROUP", timeout), 0
         while True:
-            arguments: dict[str, object] = {
-                "name": name,
-                "kind": kind,
-                "voters": voters,
-                "since": since,
-                "format": needed,
-            }
-            try:
-                created: Created = await steps.ask("CREATEGROUP", RPCS["CREATEGROUP"].encode(arguments))
-            except ConfigError as error:
-                if not (needed and lacks_format(error)):
-                    raise
-                return await find(steps)
+            arguments = RPCS["CREATEGROUP"].encode({"name": name, "kind": kind, "voters": voters, "since": since})
+            created: Created = await steps.ask("CREATEGROUP", arguments)
             if created.group:
                 return created.group
             if link.loop.time() >= steps.retry.until:
@@ -174,11 +153,7 @@ class Watch:
         while True:
             reply: Future[Any] = Future()
             done, args = Then(reply, rpc.decode), (rpc.encode({"known": last_seen}),)
-            link.begin(
-                call := Call(
-                    done, self._group, self._name, _REACH_SECONDS, args, False, hold_seconds=rpc.hold, is_long_poll=True
-                )
-            )
+            link.begin(call := Call(done, self._group, self._name, _REACH_SECONDS, args, Kind.POLL, hold=rpc.hold))
             try:
                 value, failed = await reply, False
             except PaxosError as error:

@@ -8,7 +8,10 @@ from typing import Any
 from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError
 from paxos.group.backups.part_stream import PartStream
 from paxos.group.tasks.completion import NOBODY, Completion, ThreadFuture, complete
-from paxos.remote.client.link import Arg, Call, ClientLink, TargetGroup
+from paxos.remote.client._session import Call
+from paxos.remote.client.failures import Kind
+from paxos.remote.client.handles import Arg, TargetGroup
+from paxos.remote.client.link import ClientLink
 from paxos.remote.rpc.replies import listed
 
 
@@ -35,6 +38,7 @@ class FetchedBackup(PartStream):
         self._args, self._stall, self._progress = args, stall, progress
         self._is_excerpt = args[0] != "BEGIN"
         self._own: list[ClientLink] = []  # the link of this backup, after the first read
+        self._first: Call | None = None
 
     def _fetch(self) -> bytes:
         while not isinstance(reply := self._reply(), bytes):
@@ -62,16 +66,12 @@ class FetchedBackup(PartStream):
         self._check_open()
         if not self._own:
             self._own.append(link.separate_link())
-        elif not (self._own[0].connected or link.closed):
-            raise NotAvailable("the connection to the node has ended")
-        # Only the first call may go to another node. `hold_seconds` is infinite, because a checkpoint may take very long.
-        own, is_next = self._own[0], args == ("NEXT",)
-        if is_next:
-            own.keep_node()
+        # Only the first call may go to another node. `hold` is infinite, because a checkpoint may take very long.
+        on, kind = (None, Kind.READ) if self._first is None else (self._first.session, Kind.PINNED)
         words: tuple[Arg, ...] = self._timeout, *args
-        own.begin(
-            Call(part, TargetGroup(), "BACKUP", self._timeout, words, False, stays=is_next, hold_seconds=math.inf)
-        )
+        call = Call(part, TargetGroup(), "BACKUP", self._timeout, words, kind, hold=math.inf, on=on)
+        self._first = self._first or call
+        self._own[0].begin(call)
 
     def close(self) -> None:
         """Ends the backup. The node may then remove the checkpoint that was being read."""

@@ -25,7 +25,10 @@ from paxos.group.events.cursors import cursor_text
 from paxos.group.events.feed import Entry, Feed, size_of
 from paxos.group.tasks.completion import NOBODY, Completion, complete, copied
 from paxos.group.tasks.runner import Future, run_call
-from paxos.remote.client.link import Call, ClientLink, TargetGroup
+from paxos.remote.client._session import Call
+from paxos.remote.client.failures import Kind
+from paxos.remote.client.handles import TargetGroup
+from paxos.remote.client.link import ClientLink
 from paxos.remote.rpc.events import HOLD_SECONDS, MOST_NEW_FEEDS, Added, FeedUpdate, Request, Update, read_update
 from paxos.remote.rpc.replies import decode_error
 from paxos.typed.codec.classes import type_name
@@ -43,14 +46,14 @@ def subscribe(link: ClientLink, done: Completion, group: TargetGroup, feed: Feed
     """Attaches a feed to the channel of its group. Raises NodeClosed."""
     if link.closed:
         raise NodeClosed("this client was closed")
-    key = group.wire_name, group.moves if group.bound else 0
+    key = group.name, group.id, group.moves if group.id else 0
     if key not in link.channels:
         link.channels[key] = _Channel(link, key)
     link.channels[key].add(_FeedSubscription(feed, group, link.loop.time()))
     complete(done, None)
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class _FeedSubscription:
     """A feed in a channel, with what the channel knows about its subscriber."""
 
@@ -86,14 +89,15 @@ class _Classes:
 
 
 class _Channel:
-    """A client's feeds in one group, and their ``FeedSource``. ``key`` is the group's ``(wire_name, moves)``."""
+    """A client's feeds in one group, and their ``FeedSource``. ``key`` is the group's ``(name, id, moves)``."""
 
     checks = 0  # the liveness counter of a source; it never rises here, because the link watches the node
 
-    def __init__(self, link: ClientLink, key: tuple[str, int]) -> None:
+    def __init__(self, link: ClientLink, key: tuple[str, int, int]) -> None:
         self._link, self._key = link, key
         self._id = next(link.channel_ids)
         self._group = TargetGroup(*key)
+        self._subscribing = link.router.route(key[0]).subscribing
         self._ids = itertools.count()
         self._subscriptions: dict[int, _FeedSubscription] = {}
         self._class_of: Callable[[int], type | None] = _Classes({})
@@ -114,6 +118,7 @@ class _Channel:
         id_ = next(self._ids)
         self._subscriptions[id_] = subscription
         self._to_add[id_] = None
+        self._subscribing.add(subscription)
         if not self._send_is_scheduled:  # the feeds of one iteration of the event loop share a call
             self._send_is_scheduled = True
             self._link.loop.call_soon(self._send_due)
@@ -124,6 +129,7 @@ class _Channel:
             del self._to_add[id_]
         elif at_node:
             self._to_remove.append(id_)
+        self._subscribing.discard(self._subscriptions[id_])
         self._subscriptions.pop(id_).feed.detach(error)
 
     # -- calls
@@ -154,10 +160,8 @@ class _Channel:
             del self._to_add[id_]
         self._to_remove = []
         reply: Future[bytes] = Future()
-        call = Call(
-            reply, self._group, "EVENTS", _REACH_SECONDS, (msgspec.msgpack.encode(request),), False,
-            hold_seconds=HOLD_SECONDS, is_long_poll=True, follows=self._opening_call,
-        )  # fmt: skip
+        words, on = (msgspec.msgpack.encode(request),), self._opening_call and self._opening_call.session
+        call = Call(reply, self._group, "EVENTS", _REACH_SECONDS, words, Kind.POLL, hold=HOLD_SECONDS, on=on)
         if self._opening_call is None:
             self._opening_call = call
         self._calls.add(reply)
@@ -201,6 +205,7 @@ class _Channel:
         if update.origin:  # the node has accepted the feed
             if subscription.unserved_since is not None:
                 subscription.unserved_since = None
+                self._subscribing.discard(subscription)
                 self._group.pass_on([subscription.group])
                 feed.start(update.origin, update.before, self._class_of)
             feed.put(entries, size_of(entries), update.reached)
@@ -214,7 +219,7 @@ class _Channel:
         """Ends the feeds that cannot survive this error. The other feeds resubscribe, perhaps at another node."""
         now = self._link.loop.time()
         # The group that the channel has used so far is gone, but a new group may have its name.
-        was_dropped = isinstance(error, UnknownGroup) and self._group.bound
+        was_dropped = isinstance(error, UnknownGroup) and self._group.id
         for subscription in self._subscriptions.values():
             subscription.feed.unfollow()
             if subscription.unserved_since is None:
@@ -232,7 +237,7 @@ class _Channel:
                     and now - subscription.unserved_since >= subscription.feed.timeout
                 ):
                     self._remove(id_, _gave_up(error, subscription.feed.timeout))
-            elif was_dropped and not subscription.group.bound:
+            elif was_dropped and not subscription.group.id:
                 continue  # this handle knows only the name, so its feed tries the new group
             else:
                 self._remove(id_, copied(error))

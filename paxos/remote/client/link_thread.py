@@ -3,7 +3,6 @@
 import asyncio
 from collections import deque
 from collections.abc import Callable, Coroutine
-from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any
 
@@ -11,8 +10,9 @@ from paxos.errors import NodeClosed, OutcomeUnknown
 from paxos.group.tasks._forks import ProcessBound
 from paxos.group.tasks.completion import Completion, complete_with
 from paxos.group.tasks.loop_thread import LoopThread
+from paxos.remote.client._session import Call
 from paxos.remote.client.direct import Direct
-from paxos.remote.client.link import Call, ClientLink
+from paxos.remote.client.link import ClientLink
 from paxos.remote.rpc.addresses import give_up
 
 # The link threads of the parent process. A forked child keeps them here, so that their finalizers do not run.
@@ -26,31 +26,11 @@ async def _end_tasks() -> None:
     await asyncio.gather(*tasks, return_exceptions=True)
 
 
-def _set_resolver(loop: asyncio.AbstractEventLoop) -> None:
-    """Resolves host names without an idle thread. After a fork in C, Python would wait for that thread at the child's exit."""
-    try:
-        from concurrent.futures import ThreadPoolExecutor
-    except (
-        RuntimeError
-    ):  # the main thread has ended, so Python starts no pools. Addresses without a host name still work
-        return
-
-    class Resolver(ThreadPoolExecutor):
-        def submit[**P, T](self, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
-            pool = ThreadPoolExecutor(1, "paxos-resolve")
-            future = pool.submit(call, *args, **kwargs)
-            pool.shutdown(wait=False)
-            return future
-
-    loop.set_default_executor(Resolver())
-
-
 class LinkThread(ProcessBound):
     """Runs the link that ``connecting`` returns. Its methods may be called on any thread, even during ``close``."""
 
     def __init__(self, connecting: Coroutine[Any, Any, ClientLink]) -> None:
         self._runner = LoopThread("paxos-client")
-        _set_resolver(self._runner.loop)
         self.thread = self._runner.thread
         try:
             self.link = self._runner.run(connecting)

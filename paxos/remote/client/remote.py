@@ -28,10 +28,12 @@ from paxos.machine.calls import BUILT_IN_MARK, NOT_AS_BYTES, Command, method_for
 from paxos.machine.choice import class_names, machine_id
 from paxos.machine.statemachine import check_consistency
 from paxos.remote.client import writes
+from paxos.remote.client._session import Call
 from paxos.remote.client.admin_calls import Watch, ask, create_group, drop_group
 from paxos.remote.client.backups import FetchedBackup
 from paxos.remote.client.events import subscribe
-from paxos.remote.client.link import Call, LeaseClasses, TargetGroup, class_argument
+from paxos.remote.client.failures import Kind, Way, read_way
+from paxos.remote.client.handles import LeaseClasses, TargetGroup, class_argument
 from paxos.remote.rpc.replies import MAX_VALUE_BYTES, listed
 from paxos.remote.rpc.rpcs import BAD_REPLY, RPCS
 from paxos.status import Leader
@@ -162,8 +164,8 @@ class RemoteGroup:
             data, form, owner = _encoded(value), None, None
         if len(data) > MAX_VALUE_BYTES:
             _checked_size((data,))  # raises
-        key = None if key is None else required_key(key)
-        self._post(writes.execute, done, self._target, data, key, form, owner, timeout, _machine(machine))
+        key, into = None if key is None else required_key(key), "" if machine is None else machine_id(machine)
+        self._post(writes.execute, done, self._target, data, key, form, owner, timeout, into)
 
     def execute_many(self, done: Completion, values: Sequence[_Value], timeout: float, machine: int | None) -> None:
         values = list(values)  # the checks would exhaust an iterator
@@ -186,7 +188,7 @@ class RemoteGroup:
             (data,) = _checked_size((_encoded(value),))
             done = Then(done, _form(value))
             args = *_machine_and_classes(machine, [value]), data
-        self._begin(Call(done, self._target, "PROPOSE", timeout, args, True))
+        self._begin(Call(done, self._target, "PROPOSE", timeout, args, Kind.ONCE))
 
     def propose_many(self, done: Completion, values: Sequence[_Value], timeout: float, machine: int | None) -> None:
         values = list(values)  # the checks would exhaust an iterator
@@ -199,7 +201,7 @@ class RemoteGroup:
             return
         args: tuple[Any, ...] = machine_arg, classes, *data
         done = Then(done, partial(writes.proposed_results, len(data)))
-        self._begin(Call(done, self._target, "PROPOSEMANY", timeout, args, True))
+        self._begin(Call(done, self._target, "PROPOSEMANY", timeout, args, Kind.ONCE))
 
     # -- reads
 
@@ -220,14 +222,14 @@ class RemoteGroup:
         if single and not with_cursor:  # the two fast paths
             query = queries[0]
             if type(query) is Query and len(query.data) <= MAX_VALUE_BYTES:  # it may share a request with other reads
-                options = consistency, staleness, timeout, _machine(machine)
+                options = consistency, staleness, timeout, "" if machine is None else machine_id(machine)
                 self._post(
                     writes.read, done, self._target, query.data, query.method.result, query.method.owner, *options
                 )
                 return
             if type(query) is bytes and len(query) <= MAX_VALUE_BYTES:
                 args = _machine(machine), "", consistency, staleness, _SINGLE_FORMAT, query
-                self._begin(Call(done, self._target, "READ", timeout, args, False))
+                self._begin(Call(done, self._target, "READ", timeout, args, Kind.QUERY, way=read_way(consistency)))
                 return
         queries = tuple(queries)  # the checks would exhaust an iterator
         data = _checked_size([_query_bytes(query) for query in queries])
@@ -252,7 +254,8 @@ class RemoteGroup:
             done = Then(done, decode)
             reply_format = _SINGLE_FORMAT if single else _LIST_FORMAT
         args = *_machine_and_classes(machine, queries), consistency, staleness, reply_format, *data
-        self._begin(Call(done, self._target, "READ", timeout, args, False, forms=forms))
+        way = read_way(consistency) if queries else Way.OWN  # a read without queries makes the own node catch up
+        self._begin(Call(done, self._target, "READ", timeout, args, Kind.QUERY, way=way, forms=forms))
 
     def identity(self) -> tuple[str, object]:
         return self._target.name, object()  # the link does not know the position of each answer, so each read confirms
@@ -294,8 +297,7 @@ class RemoteNode(RemoteGroup):
             checked_name("kind", kind)
 
         def made(id_: int) -> RemoteGroup:
-            target = TargetGroup(name, self._target.moves)  # the call has updated `_target.moves`
-            target.bind(id_)
+            target = TargetGroup(name, id_, self._target.moves)  # the call has updated `_target.moves`
             return RemoteGroup(self._connection, target)
 
         self._post(create_group, Then(done, made), self._target, timeout, name, kind, voter_ids(voters))

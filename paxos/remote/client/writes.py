@@ -23,10 +23,9 @@ from typing import Any, Final
 
 from paxos.errors import (
     NotAvailable,
-    NotHere,
     OutcomeUnknown,
+    Overloaded,
     PartialOutcome,
-    PaxosError,
     Refused,
     UnknownGroup,
     ValueTooLarge,
@@ -53,7 +52,10 @@ from paxos.remote.client import _attempts
 from paxos.remote.client._attempts import FirstWrite, bad_reply, batch_call, batch_limits, note_limits, usable_limits
 from paxos.remote.client._collector import CallList, collecting_reads, collecting_writes
 from paxos.remote.client._lone_calls import LoneRead
-from paxos.remote.client.link import GRACE_SECONDS, Arg, Call, ClientLink, TargetGroup
+from paxos.remote.client._session import Call
+from paxos.remote.client.failures import GRACE_SECONDS, Kind, read_way
+from paxos.remote.client.handles import Arg, TargetGroup
+from paxos.remote.client.link import ClientLink
 from paxos.remote.rpc._packing import size_if_bytes
 from paxos.remote.rpc.replies import MAX_VALUE_BYTES, Limits, listed
 from paxos.typed.codec.classes import type_name
@@ -79,7 +81,7 @@ def _each_alone(calls: CallList, indexes: Iterable[int]) -> list[CallList]:
     """Gives each call for which somebody waits a list of its own. If its handle is bound by now, it goes to that group."""
     parts = [calls.part([at]) for at in indexes if not calls.completions[at].done()]
     for part in parts:
-        if part.handles and part.handles[0].bound:
+        if part.handles and part.handles[0].id:
             part.group, part.name = part.handles.pop(), ""
     return parts
 
@@ -97,7 +99,7 @@ class _ClientWrite(RetriedWrite):
     ) -> None:  # fmt: skip
         self.link, self.group, self.moves, self._args, self._owners = link, group, moves, args, owners
         self._timeout = _attempts.FIRST_ATTEMPT_SECONDS  # of the next attempt
-        self._was_slow = self._was_cut_short = False  # of the last attempt
+        self._was_cut_short = False  # whether the last attempt had to end with the first deadline
         super().__init__(calls, link.numbers if is_ordered else None, group.name, link.deadlines, is_rest)
 
     def now(self) -> float:
@@ -116,17 +118,13 @@ class _ClientWrite(RetriedWrite):
         return _attempts.open_ticket(self.link, bool(self.calls.keys))
 
     def verdict(self, error: BaseException) -> Verdict:
-        has_changed_cluster = self.moves is not None and self.moves != self.link.cluster_identity.moves
-        # `Call.end` gives this cause to an unexpected error at the node. The next attempt would meet the same fault.
-        if has_changed_cluster or type(error.__cause__) is PaxosError:
+        if self.moves is not None and self.moves != self.link.cluster_identity.moves:
             return Verdict.FINAL
-        if isinstance(error, ValueTooLarge):
-            return Verdict.RENEW
-        # A node retries a write by itself until the attempt times out. If it refuses much earlier, waiting does not help.
-        may_work_elsewhere = isinstance(error.__cause__, ConnectionError) or isinstance(error, OutcomeUnknown | NotHere)
-        if self._was_slow or self._was_cut_short or may_work_elsewhere:
-            return verdict_of(error, Verdict.AGAIN)
-        return Verdict.RENEW if isinstance(error, NotAvailable) else Verdict.FINAL
+        if self._was_cut_short and isinstance(
+            error, NotAvailable | Overloaded
+        ):  # other calls of the batch have more time
+            return Verdict.AGAIN
+        return Verdict.RENEW if isinstance(error, ValueTooLarge) else verdict_of(error)
 
     async def choose_expiry(self) -> int:
         has_keys = bool(self.calls.keys)
@@ -157,7 +155,7 @@ class _ClientWrite(RetriedWrite):
             name := self.calls.name
         ):  # a refusal, so nothing was executed (rule 18)
             self.link.known.forget(name, self.group)
-            if self.group.bound:  # otherwise the node has already looked the name up in the first group
+            if self.group.id:  # otherwise the node has already looked the name up in the first group
                 if self.now() < self.retry.until:
                     calls, self.left = self.calls.part(self.left), ()
                     calls.group = self.link.known.of_name(name)
@@ -176,24 +174,21 @@ class _ClientWrite(RetriedWrite):
         until = self.retry.until
         if self.retry.doubt:  # the node must not repeat a call whose caller has given up (rule 64)
             until = min([each for each in self.deadlines if each > now], default=until)
-        self._was_cut_short = until < self.retry.until
-        left = max(until - now, 0)
+        self._was_cut_short, left = until < self.retry.until, max(until - now, 0)
         return min(left, self._timeout), left
 
     def _request(self, rpc: str, args: tuple[Arg, ...], changes: bool) -> Awaitable[tuple[Limits, list[Any]]]:
         reply, (timeout, left) = Future[Any](), self._times(now := self.now())
-        is_long = timeout > _attempts.FIRST_ATTEMPT_SECONDS
-        self.link.begin(
-            Call(reply, self.group, rpc, timeout, args, changes, self.moves, left - timeout, False, is_long)
-        )
+        kind = Kind.ATTEMPT if timeout > _attempts.FIRST_ATTEMPT_SECONDS else Kind.FIRST_ATTEMPT
+        kind = kind if changes else Kind.READ
+        self.link.begin(Call(reply, self.group, rpc, timeout, args, kind, self.moves, left - timeout))
         return self._answer(reply, now)
 
     async def _answer(self, reply: Future[Any], begun: float) -> tuple[Limits, list[Any]]:
         try:
             answer = await reply
         except Exception:
-            self._was_slow = self.now() >= begun + self._timeout / 2
-            if self._was_slow:  # the value may need more time than an attempt has
+            if self.now() >= begun + self._timeout / 2:  # the value may need more time than an attempt has
                 self._timeout *= 2
             raise
         return note_limits(self.link, self.group, answer, begun, self.moves).limits, answer[1:]
@@ -201,7 +196,7 @@ class _ClientWrite(RetriedWrite):
     def attempt(self, values: list[bytes], keys: list[bytes] | None) -> Awaitable[list[object]]:
         reply, now, has_begun = Future[Any](), self.now(), self.is_rest or self.retry.doubt
         head = reply, self.group, self._args, self.ticket, keys, values, self.expiry, self.moves
-        self.link.begin(batch_call(*head, *self._times(now), self.is_mixed, has_begun))
+        self.link.begin(batch_call(*head, *self._times(now), min(self.deadlines) - now, self.is_mixed, has_begun))
         return self.results_of(reply, now)
 
     async def results_of(self, reply: Future[Any], begun: float) -> list[object]:
@@ -309,7 +304,7 @@ def propose_in_batches(
         if is_rest and not left:
             raise unanswered()
         reply: Future[list[object]] = Future()
-        link.begin(Call(reply, group, "PROPOSEMANY", left, (*args, *batch), True, moves=moves))
+        link.begin(Call(reply, group, "PROPOSEMANY", left, (*args, *batch), Kind.ONCE, moves=moves))
         outcomes = await reply
         moves = link.cluster_identity.moves  # later batches must go to the same cluster
         return proposed_results(len(batch), outcomes)
@@ -324,7 +319,7 @@ def _new_read(
     link: ClientLink, group: TargetGroup, owner: type, machine: Arg, consistency: str, staleness: Arg
 ) -> tuple[CallList, Callable[[], None]]:
     """Returns an empty batch of reads, and the function that sends it."""
-    callers = CallList(group, "" if group.bound else group.wire_name)
+    callers = CallList(group, "" if group.id else group.name)
     return callers, partial(_send_reads, link, callers, (machine, type_name(owner), consistency, staleness))
 
 
@@ -348,8 +343,8 @@ async def _read(link: ClientLink, callers: CallList, args: tuple[Arg, ...], move
     left = max(until - link.loop.time(), 0)
     if callers.name:
         callers.group = TargetGroup(callers.name)  # a read needs no cached limits, so let the node resolve the name
-    arguments = *args, _SEPARATE_CALLS_FORMAT, *callers.values
-    link.begin(Call(reply, callers.group, "READ", left, arguments, False, moves=moves, forms=callers.forms))
+    arguments, way = (*args, _SEPARATE_CALLS_FORMAT, *callers.values), read_way(args[2])
+    link.begin(Call(reply, callers.group, "READ", left, arguments, Kind.QUERY, moves, way=way, forms=callers.forms))
     try:
         answers = await reply
     except Exception as error:

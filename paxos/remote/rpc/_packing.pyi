@@ -1,4 +1,5 @@
 from collections.abc import Iterable
+from typing import Final, final
 
 def size_if_bytes(items: Iterable[object]) -> int:
     """Returns about the length of ``packed(items)`` if all items are bytes, as the results of typed calls are. Otherwise -1."""
@@ -6,5 +7,22 @@ def size_if_bytes(items: Iterable[object]) -> int:
 def packed(items: Iterable[object]) -> bytes:
     """Returns an array of bulk strings. Raises TypeError for an item that is not a str, bytes, an int or a float."""
 
-def time_limits(timeout: float, more: float) -> bytes:
-    """Returns ``b"%.3f %.3f" % (timeout, more)``, in a tenth of the time. Half a millisecond may be rounded the other way."""
+def header_text(
+    timeout: float, extension: float = 0, group_id: int = 0, after: tuple[int, int] | None = None, mixed: bool = False,
+    begun: bool = False,
+) -> bytes: ...  # fmt: skip
+
+@final
+class RequestHeader:
+    """The options of a request, from their text. It skips the fields that it does not know. Raises ValueError."""
+
+    timeout: Final[float]  # in seconds. 0 for a mixed batch, which waits neither for a leader nor for capacity
+    extension: Final[float]  # the seconds by which a write may exceed its timeout while it makes progress
+    group_id: Final[int]  # 0: the group that has the name now
+    after: Final[
+        tuple[int, int] | None
+    ]  # the id of a group, and how many of its instances a stale read must show (rule 94)
+    mixed: Final[bool]  # whether the calls of a batch have different deadlines
+    begun: Final[bool]  # whether load must not refuse a batch: it is the rest of a split one, or in doubt
+
+    def __init__(self, text: bytes) -> None: ...

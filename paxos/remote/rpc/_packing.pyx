@@ -1,8 +1,11 @@
 # cython: language_level=3
-"""Writes requests and replies in the Redis protocol. The function of hiredis took a tenth of a lone call at a client."""
+"""Writes requests and replies in the Redis protocol, and reads the header of a request. See the stub _packing.pyi."""
+cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 from cpython.long cimport PyLong_AsLongLongAndOverflow
 from libc.string cimport memcpy
+
+cdef Py_ssize_t MOST_HEADER_FIELDS = 16        # a node ignores the others
 
 
 cdef char *_write_digits_before(char *at, long long number, int least) noexcept:
@@ -13,11 +16,15 @@ cdef char *_write_digits_before(char *at, long long number, int least) noexcept:
     return at
 
 
-cdef char *_write_seconds_before(char *at, double seconds) noexcept:
+cdef bytes _seconds_text(double seconds):
+    cdef char text[24]
+    if not 0 <= seconds < 1e12:
+        return b"%.3f" % seconds
     cdef long long ms = <long long>(seconds * 1000 + 0.5)
-    at = _write_digits_before(at, ms % 1000, 3) - 1
+    cdef char *at = _write_digits_before(text + sizeof(text), ms % 1000, 3) - 1
     at[0] = b"."
-    return _write_digits_before(at, ms // 1000, 1)
+    at = _write_digits_before(at, ms // 1000, 1)
+    return at[:text + sizeof(text) - at]
 
 
 cdef bytes _digits_of(long long number):
@@ -65,15 +72,42 @@ cdef char *_write_line(char *at, char mark, Py_ssize_t number) noexcept:
     return _end_line(end)
 
 
-def time_limits(double timeout, double more):
-    cdef char text[48]
-    cdef char *at = text + sizeof(text)
-    if not (0 <= timeout < 1e12 and 0 <= more < 1e12):
-        return b"%.3f %.3f" % (timeout, more)
-    at = _write_seconds_before(at, more) - 1
-    at[0] = b" "
-    at = _write_seconds_before(at, timeout)
-    return at[:text + sizeof(text) - at]
+def header_text(double timeout, double extension=0, group_id=0, after=None, bint mixed=False, bint begun=False):
+    cdef bytes text = _seconds_text(timeout)
+    if extension:
+        text += b" x" + _seconds_text(extension)
+    if group_id:
+        text += b" g" + _text_of(group_id)
+    if after is not None:
+        text += b" a%d:%d" % after
+    if mixed:
+        text += b" M"
+    return text + b" B" if begun else text
+
+
+@cython.final
+cdef class RequestHeader:
+    cdef readonly double timeout, extension
+    cdef readonly object group_id, after
+    cdef readonly bint mixed, begun
+
+    def __init__(self, bytes text not None):
+        cdef list fields = text.split(b" ", MOST_HEADER_FIELDS)
+        cdef bytes field = fields.pop(0)
+        self.timeout, self.group_id = float(field), 0
+        for field in fields:
+            letter = (<const char *>field)[0]
+            if letter == b"x":
+                self.extension = float(field[1:])
+            elif letter == b"g":
+                self.group_id = int(field[1:])
+            elif letter == b"a":
+                group_id, instances = field[1:].split(b":", 1)
+                self.after = int(group_id), int(instances)
+            self.mixed |= letter == b"M"
+            self.begun |= letter == b"B"
+        if self.mixed:
+            self.timeout, self.extension = 0, self.timeout + self.extension
 
 
 def size_if_bytes(items):

@@ -22,15 +22,13 @@ from paxos.typed import outcomes
 from paxos.typed.codec.class_codec import ClassCodec
 
 #: Version of the calls in :mod:`paxos.remote.server.server`. A client sends it first.
-VERSION: Final = 15
+VERSION: Final = 16
 #: Largest total size of the values in one call, in bytes. It is the largest ``max_value`` that a node may have.
 MAX_VALUE_BYTES: Final = int(BOUNDS["max_value"].most)
 #: The name of a batch in the call BATCH: the id of the caller, the number, and the watermark.
 NAME: Final = struct.Struct("<16sQQ")
 #: The fields of :class:`Limits` in a reply.
 LIMITS: Final = struct.Struct("<QQIII?")
-#: Follows the expiry of a batch that load must not refuse: the rest of a split batch, or one in doubt.
-BEGUN: Final = b" begun"
 
 _ERRORS: Final[dict[str, type[Exception]]] = {
     **{
@@ -131,8 +129,6 @@ class Outcomes(list[Any]):
 
         ``shown`` converts an error to the form that the client may see.
         """
-        if 0 <= size_if_bytes(self) <= bytes_left:
-            return packed(self)
         parts = [b"*%d\r\n" % len(self)]
         for outcome in self:
             try:

@@ -22,9 +22,6 @@ BAD_REPLY: Final = "the client cannot use the reply of the node"
 #: Seconds for which a node holds a long poll for a change. The node then answers anyway, to show that it still works.
 HOLD_SECONDS: Final = 5.0
 
-#: The formats of the cluster that a call may need; see ``group_names.format_for``.
-_Format = Literal[0, 6]
-
 
 class Scope(enum.Enum):
     """The subject of a call."""
@@ -52,11 +49,7 @@ class RpcEffect(enum.Enum):
 
 @dataclass(frozen=True)
 class Rpc:
-    """A call. The server runs ``method(done, **arguments, timeout=...)``. ``arguments`` and ``result`` give the types.
-
-    Each call also takes the argument ``format``, which the method does not get: the format of the cluster that the node must
-    know. A node that is too old for this argument refuses the call, too; see :func:`lacks_format`.
-    """
+    """A call. The server runs ``method(done, **arguments, timeout=...)``. ``arguments`` and ``result`` give the types."""
 
     method: str
     right: bytes
@@ -69,8 +62,7 @@ class Rpc:
 
     @cached_property
     def _struct(self) -> type[msgspec.Struct]:
-        fields: list[Any] = [*self.arguments.items(), ("format", _Format, 0)]
-        return msgspec.defstruct("Arguments", fields, forbid_unknown_fields=True, omit_defaults=True)
+        return msgspec.defstruct("Arguments", self.arguments.items(), forbid_unknown_fields=True)
 
     def encode(self, arguments: dict[str, object]) -> bytes:
         """Returns the argument of the call. Raises ConfigError if a value has a wrong type."""
@@ -94,11 +86,6 @@ class Rpc:
         except (msgspec.DecodeError, ValueError) as error:
             raise ConfigError(f"the arguments {data!r:.300} are not valid: {error}") from None
         return {name: getattr(parsed, name) for name in self.arguments}
-
-
-def lacks_format(error: ConfigError) -> bool:
-    """Returns whether a node has refused a call because of its argument ``format``."""
-    return str(error).endswith(("`format`", "`$.format`"))
 
 
 class Place(msgspec.Struct, frozen=True):

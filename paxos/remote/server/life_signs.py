@@ -10,24 +10,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from msgspec import Struct
-
-from paxos.group.group_runtime import GroupRuntime
-from paxos.group.tasks.completion import Completion
 from paxos.node.node_runtime import NodeRuntime
+from paxos.remote.server._dispatch import ServedCall
 
 #: Seconds between two signs of life.
 SIGN_EVERY_SECONDS: Final = 0.25
-_MIXED_BATCH_SECONDS: Final = 2.0  # a mixed batch comes with the timeout 0, and has stalled after this many seconds
-
-
-class _Attempt(Struct, gc=False):
-    number: bytes
-    timeout: float
-    more: float  # seconds by which the attempt may exceed `timeout` while it makes progress
-    advanced_at: float
-    group: GroupRuntime | None = None
-    applied: int = -1  # the last instance of the group at the last check
+_MIXED_BATCH_SECONDS: Final = 2.0  # a mixed batch has the timeout 0, and has stalled after this many seconds
 
 
 class LifeSigns:
@@ -35,7 +23,8 @@ class LifeSigns:
 
     def __init__(self, loop: asyncio.AbstractEventLoop, node: NodeRuntime, send: Callable[[bytes], None]) -> None:
         self._loop, self._node, self._send = loop, node, send
-        self._attempts: dict[Completion, _Attempt] = {}  # `_tick` is scheduled while this is not empty
+        #: The calls with an extension. `_tick` is scheduled while this is not empty.
+        self.attempts: list[ServedCall] = []
         self._next_at = math.inf  # no signs before HELLO: clients such as redis-cli would mistake one for a reply
         self._received: int | None = None  # the bytes from other nodes at the last check
 
@@ -49,36 +38,30 @@ class LifeSigns:
             self._next_at = now + SIGN_EVERY_SECONDS
             self._send(b"0")
 
-    def watch(self, reply: Completion, number: bytes, timeout: float, more: float) -> None:
-        """Call this when an attempt has arrived."""
-        if not self._attempts:
-            self._received = None
-            self._loop.call_later(SIGN_EVERY_SECONDS, self._tick)
-        self._attempts[reply] = _Attempt(number, timeout or _MIXED_BATCH_SECONDS, more, self._loop.time())
-
-    def begin(self, reply: Completion, group: GroupRuntime) -> float:
-        """Records the group of an attempt, on any thread. Returns the seconds by which the attempt may exceed its timeout."""
-        if (attempt := self._attempts.get(reply)) is None:
-            return 0.0
-        attempt.group, attempt.applied = group, group.applier.applied
-        return attempt.more
+    def start(self) -> None:
+        """Call this before the first attempt is added."""
+        self._received = None
+        self._loop.call_later(SIGN_EVERY_SECONDS, self._tick)
 
     def close(self) -> None:
         """Stops polling the attempts when the connection ends, because ``done`` would then take them off the user's budget."""
-        self._attempts = {}
+        self.attempts = []
         self._send = lambda number: None  # ends the cycle of references
 
     def _tick(self) -> None:
         now = self._loop.time()
-        self._attempts = {reply: attempt for reply, attempt in self._attempts.items() if not reply.done()}
-        for reply, attempt in list(self._attempts.items()):
-            if now > attempt.advanced_at + attempt.timeout + SIGN_EVERY_SECONDS:  # a refusal at the limit goes first
-                self._send(self._attempts.pop(reply).number)
-        if self._attempts:
+        attempts, self.attempts = [attempt for attempt in self.attempts if not attempt.done()], []
+        for attempt in attempts:
+            # A refusal at the limit goes first.
+            if now > attempt.advanced_at + (attempt.header.timeout or _MIXED_BATCH_SECONDS) + SIGN_EVERY_SECONDS:
+                self._send(attempt.number)
+            else:
+                self.attempts.append(attempt)
+        if self.attempts:
             self._loop.call_later(SIGN_EVERY_SECONDS, self._tick)
-            self._node.tasks.background.soon(partial(self._send_sign_if_advanced, list(self._attempts.values()), now))
+            self._node.tasks.background.soon(partial(self._send_sign_if_advanced, self.attempts[:], now))
 
-    def _send_sign_if_advanced(self, attempts: list[_Attempt], now: float) -> None:
+    def _send_sign_if_advanced(self, attempts: list[ServedCall], now: float) -> None:
         """Runs on the applying thread, and needs a reply from the native thread. So no sign is sent if either thread hangs."""
         if self._node.first.closed:
             return

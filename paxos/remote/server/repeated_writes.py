@@ -2,12 +2,12 @@
 
 A client that gets no reply sends its write again, perhaps to another node. The group removes the duplicates when it applies the
 log, as with client sessions in Raft (Ongaro, "Consensus: Bridging Theory and Practice", 2014, section 6.3). So the node keeps no
-state about a write. It checks the request, and proposes it under the identity that the client has given it. server.py calls:
+state about a write. It checks the request, and proposes it under the identity that the client has given it. handlers.py calls:
 
     LIMITS    limits       executes nothing; the client learns the group's time, and the sizes of batches
     BATCH     begin_batch  values without keys, identified by a *name*: the client's secret, a sequence number, and the
                            lowest number for which the client still waits (its watermark)
-    KEYED     begin_batch  values that are identified by one idempotency key each
+    KEYED     begin_keyed  values that are identified by one idempotency key each
     ABANDON   abandon      ensures that the value of a key is never applied, unless it already was
 
 The group cannot remember identities for ever. So each write has an *expiry*, after which its attempts have no effect. It is a
@@ -44,8 +44,8 @@ from paxos.group.tasks.runner import Future, run_call
 from paxos.group.tasks.verdict import Verdict, judged
 from paxos.node.calls.attempts import NO_MAJORITY, Expiry, NodeWrite
 from paxos.node.calls.execute import HEAD_BYTES, KEYED_HEAD_BYTES, checked, sender_of
-from paxos.node.node_runtime import NodeRuntime
-from paxos.remote.rpc.replies import BEGUN, LIMITS, NAME, Outcomes
+from paxos.remote.rpc.replies import LIMITS, NAME, Outcomes
+from paxos.remote.server._dispatch import ServedCall, machine_of
 from paxos.remote.server.users import User
 
 #: Returns the bytes to propose for the value of a client, or raises its refusal.
@@ -56,17 +56,35 @@ FURTHEST_EXPIRY_NS: Final = 2 * MAX_EXPIRY_NS
 _client_name: Final = lru_cache(maxsize=1024)(client_name)  # it takes two hashes, and each batch of a client needs it
 
 
-def limits(node: NodeRuntime, group: GroupRuntime, reply: Completion, timeout: float, more: float) -> None:
-    """Replies with the limits, and executes nothing. ``more``: the seconds by which the call may exceed ``timeout``."""
-    batch = _Batch(sender_of(node, group), reply, [], None, 0, None, 0, 0, timeout, more, False)
-    run_call(_ServedWrite(batch, []).limits(), reply)
+def _without_values(
+    call: ServedCall, group: GroupRuntime, reply: Completion, timeout: float, expiry: int
+) -> _ServedWrite:
+    sender, quota_id = sender_of(call.connection.server.runtime, group), _quota_id(call.connection.user)
+    batch = _Batch(sender, reply, [], None, 0, None, quota_id, expiry, timeout, call.header.extension, False)
+    return _ServedWrite(batch, [])
+
+
+def limits(call: ServedCall, group: GroupRuntime, reply: Completion, timeout: float) -> None:
+    """Replies with the limits, and executes nothing."""
+    run_call(_without_values(call, group, reply, timeout, 0).limits(), reply)
+
+
+def begin_keyed(
+    call: ServedCall, group: GroupRuntime, reply: Completion, timeout: float, expiry: bytes, machine: bytes, classes: bytes,
+    *args: bytes,
+) -> None:  # fmt: skip
+    """Executes values with keys. ``args`` are all keys, and then all values."""
+    begin_batch(
+        call, group, reply, timeout, expiry, machine, classes, [*args[: len(args) // 2]], *args[len(args) // 2 :]
+    )
 
 
 def begin_batch(
-    node: NodeRuntime, group: GroupRuntime, reply: Completion, timeout: float, more: float, user: User, expiry: bytes,
-    machine: int, identity: bytes | list[bytes], values: list[bytes], admit: Admit,
+    call: ServedCall, group: GroupRuntime, reply: Completion, timeout: float, expiry: bytes, machine: bytes, classes: bytes,
+    identity: bytes | list[bytes], *values: bytes,
 ) -> None:  # fmt: skip
-    """Executes values. ``identity`` is their name, or their keys. ``expiry`` is a decimal number, which ``BEGUN`` may follow."""
+    """Executes values. ``identity`` is their name, or their keys."""
+    user, more, into = call.connection.user, call.header.extension, machine_of(group, machine, classes, values)
     name, requests, quota_id = None, None, 0
     if type(identity) is bytes:
         if len(identity) != NAME.size or not 0 < len(values) <= MOST_VALUES:
@@ -77,20 +95,19 @@ def begin_batch(
         requests, quota_id = list(zip(identity, values, strict=True)), _quota_id(user)
     else:
         raise PaxosError(f"a batch needs 1 to {MOST_VALUES} keys, and as many values")
-    digits, sender = expiry.removesuffix(BEGUN), group.proposals.collector.sender or sender_of(node, group)
+    sender = group.proposals.collector.sender or sender_of(call.connection.server.runtime, group)
     batch = _Batch(
-        sender, reply, values, requests, machine, name, quota_id, int(digits), timeout, more, digits != expiry
+        sender, reply, [*values], requests, into, name, quota_id, int(expiry), timeout, more, call.header.begun
     )
     if not batch.attempt(FURTHEST_EXPIRY_NS):
-        run_call(batch.check_and_send(admit), reply)
+        run_call(batch.check_and_send(partial(call.connection.admit, group, into, classes)), reply)
 
 
 def abandon(
-    node: NodeRuntime, group: GroupRuntime, reply: Completion, timeout: float, more: float, user: User, expiry: int, key: bytes
-) -> None:  # fmt: skip
+    call: ServedCall, group: GroupRuntime, reply: Completion, timeout: float, expiry: bytes, key: bytes
+) -> None:
     """Abandons a key. The reply says whether the key's value was applied."""
-    batch = _Batch(sender_of(node, group), reply, [], None, 0, None, _quota_id(user), expiry, timeout, more, False)
-    run_call(_ServedWrite(batch, []).abandoned(key), reply)
+    run_call(_without_values(call, group, reply, timeout, int(expiry)).abandoned(key), reply)
 
 
 def _quota_id(user: User) -> int:
@@ -169,7 +186,7 @@ class _ServedWrite(NodeWrite):
         call = OneCall(batch.reply, (batch.arrived_at + nanoseconds(batch.timeout)) / 1e9, values, keys)
         super().__init__(sender.node, sender.group, sender.watcher, call, batch.machine, is_ordered=False)
         self._batch, self.user, self.may_renew = batch, batch.user, False
-        # A client sends the timeout 0 if its calls have different deadlines. Only the client knows which are due first. So
+        # A mixed batch has the timeout 0, because only the client knows which of its calls are due first. So
         # the batch is not repeated here, and never waits in the admission queue.
         self._is_hasty = not batch.timeout
         self.latest = Expiry(batch.lifetime_start, batch.key_expiry)

@@ -44,7 +44,7 @@ from paxos.node.cluster.extension import GroupHost
 from paxos.status import Leader
 from paxos.typed.bookkeeping import bookkeeping_of
 from paxos.typed.releases.row_scan import PAGE_PAUSE_SECONDS, RowScan
-from paxos.typed.releases.verdict import Candidate, Verdict
+from paxos.typed.releases.verdict import Candidate, SchemaVerdict
 from paxos.typed.tables.dropping import due_drops, layout_after, tables_to_sweep
 from paxos.typed.tables.old_callers import old_caller
 from paxos.typed.write_sets._write_set_applier import WriteSetApplier
@@ -432,12 +432,14 @@ class Eligibility:
             self._rank = rank
             self._host.set_rank(rank)
 
-    def _verdict(self) -> Verdict:
+    def _verdict(self) -> SchemaVerdict:
         """Returns why the schema is refused, or why it may lead only with a warning. Both are empty if nothing is known."""
         if not self._is_recorded():
-            return Verdict(refusal=self._cluster_refusal)
+            return SchemaVerdict(refusal=self._cluster_refusal)
         if self._due_drops() or self._first_group_lags():
-            return Verdict()  # an alarm might be false, because the layout or the recorded schemas are about to change
+            return (
+                SchemaVerdict()
+            )  # an alarm might be false, because the layout or the recorded schemas are about to change
         if self._host.agreed.has_begun and not self._answers_queries():
             return self._candidate().verdict(layout_error=self._view.refusal() or self._default_error(), row_error="")
         return self._candidate().verdict(layout_error="", row_error=self._row_scan.error)

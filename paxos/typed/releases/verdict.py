@@ -47,7 +47,7 @@ from paxos.typed.tables.stored import StoredState
 from paxos.typed.tables.view import Recorded
 
 
-class Verdict(NamedTuple):
+class SchemaVerdict(NamedTuple):
     """At most one of the texts is set. The schema may lead unless there is a ``refusal``."""
 
     refusal: str = ""
@@ -118,15 +118,15 @@ class Candidate(NamedTuple):
         has_voter = any(are_variants(deployed, known.members.get(node, "")) for node in voters)
         return are_variants(deployed, known.of_majority()) or not has_voter
 
-    def verdict(self, layout_error: str, row_error: str) -> Verdict:
+    def verdict(self, layout_error: str, row_error: str) -> SchemaVerdict:
         """The arguments say why the recorded types or an index refuse the schema, and why rows do not fit. Each may be empty."""
         if layout_error or (row_error and self.needs_fitting_rows()):
-            return Verdict(refusal=f"the stored data refuse this schema: {layout_error or row_error}")
+            return SchemaVerdict(refusal=f"the stored data refuse this schema: {layout_error or row_error}")
         if row_error:
-            return Verdict(
+            return SchemaVerdict(
                 warning=f"this schema may lead, but it refuses each call that reads certain values: {row_error}"
             )
-        return Verdict()
+        return SchemaVerdict()
 
     def refused_default(self, states: Mapping[int, StoredState], owners: Mapping[int, type]) -> str:
         """Says whether the rows would show the default of a release that has never led the group, and not this schema's.

@@ -16,8 +16,8 @@ USES = re.compile(
     """,
     re.VERBOSE,
 )
-#: The client passes the host name of its node.
-KNOWN = {"paxos/remote/client/link.py"}
+#: The client passes an IP address, which asyncio does not resolve.
+KNOWN = {"paxos/remote/client/connection.py"}
 
 
 def test_the_package_leaves_the_default_executor_to_the_application() -> None:

@@ -38,6 +38,8 @@ NO_PARTS = {
     "paxos.offline.recovery.recover": {"found", "report"},  # the report that it is writing
     "paxos.remote.server.tls_transport": {"context"},  # of the standard library
     "paxos.group.tasks.loop_thread": {"loop"},  # of the standard library
+    "paxos.remote.client.connection": {"connection"},  # the object that it is making
+    "paxos.remote.server.life_signs": {"attempt"},  # its native part
     "paxos.sql.write_lock": {"timer"},  # of the standard library
     "paxos.logger": {"record"},  # of the standard library
     "paxos.typed.methods": {"make"},  # a function

@@ -370,8 +370,8 @@ def test_the_large_calls_of_a_client_do_not_fill_its_connection(monkeypatch: pyt
         assert outcomes[type(None)] > 0.8 * 5 / 0.04
         assert outcomes[paxos.Overloaded] > 60
 
-    monkeypatch.setattr("paxos.remote.server.server._CALL_BYTES", 800_000)
-    monkeypatch.setattr("paxos.remote.client.link.WRITE_WINDOW_BYTES", 600_000)
+    monkeypatch.setattr("paxos.remote.server._dispatch.CALL_BYTES", 800_000)
+    monkeypatch.setattr("paxos.remote.client._session.WRITE_WINDOW_BYTES", 600_000)
     play(story, "client")
 
 
@@ -387,7 +387,7 @@ def test_writes_that_wait_for_their_connection_outlast_it(monkeypatch: pytest.Mo
         outcomes = Counter(map(type, await ended))
         assert outcomes.keys() == ({type(None)} if end == "crash" else {paxos.OutcomeUnknown, paxos.NodeClosed})
 
-    monkeypatch.setattr("paxos.remote.client.link.WRITE_WINDOW_BYTES", 1)
+    monkeypatch.setattr("paxos.remote.client._session.WRITE_WINDOW_BYTES", 1)
     play(story, "client")
 
 
@@ -402,7 +402,7 @@ def test_a_write_that_waits_for_its_connection_leaves_a_silent_node(monkeypatch:
         scene.sim.heal()
         await asyncio.gather(ahead, return_exceptions=True)
 
-    monkeypatch.setattr("paxos.remote.client.link.WRITE_WINDOW_BYTES", 1)
+    monkeypatch.setattr("paxos.remote.client._session.WRITE_WINDOW_BYTES", 1)
     play(story, "client")
 
 
@@ -416,7 +416,7 @@ def test_the_large_writes_of_one_group_leave_room_for_another(monkeypatch: pytes
         assert not calls.done()
         await calls
 
-    monkeypatch.setattr("paxos.remote.client.link.WRITE_WINDOW_BYTES", 100_000)
+    monkeypatch.setattr("paxos.remote.client._session.WRITE_WINDOW_BYTES", 100_000)
     with SimCluster(kinds={"workshop": Workshop}, seed=1) as sim:
         sim.run(main())
 

@@ -169,7 +169,7 @@ def test_the_answers_before_a_new_beginning_do_not_count_for_the_size_of_the_rep
         assert len(seen) > sizes[-1] == MANY
 
     sizes: list[int] = []
-    monkeypatch.setattr("paxos.remote.server.server._add_answers", add_answers)
+    monkeypatch.setattr("paxos.remote.server.handlers._add_answers", add_answers)
     monkeypatch.setattr("paxos.group.calls.reads.HOLD_BYTES", 1000)
     sim.run(story())
 

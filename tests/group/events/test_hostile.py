@@ -11,7 +11,9 @@ from hypothesis import strategies as st
 import paxos
 from emitting import Board, cursor_of, numbers, simulated
 from nodes import until
-from paxos.remote.client.link import Call, TargetGroup
+from paxos.remote.client._session import Call
+from paxos.remote.client.failures import Kind
+from paxos.remote.client.handles import TargetGroup
 from paxos.remote.rpc.events import Added, Request, read_update
 from paxos.remote.server import budgets
 from paxos.remote.server import events as publishing
@@ -23,7 +25,7 @@ pytestmark = pytest.mark.slow
 def send(client: paxos.Client, request: Request | bytes, group: str = "") -> asyncio.Future[bytes]:
     done = asyncio.get_running_loop().create_future()
     data = request if isinstance(request, bytes) else msgspec.msgpack.encode(request)
-    client._link.begin(Call(done, TargetGroup(group), "EVENTS", 5.0, (data,), False))
+    client._link.begin(Call(done, TargetGroup(group), "EVENTS", 5.0, (data,), Kind.READ))
     return done
 
 

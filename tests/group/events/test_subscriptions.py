@@ -326,10 +326,10 @@ def test_idle_groups_of_a_client_share_the_sign_of_life_of_their_node() -> None:
         groups = [await client.create_group(str(number), kind="board") for number in range(20)]
         subscriptions = [await group.events().__aenter__() for group in groups]
         await sim.sleep(1)
-        wire = client._link.wire
+        wire = client._link.router.home.own
         calls = wire._number
         await sim.sleep(30)
-        assert client._link.wire is wire
+        assert client._link.router.home.own is wire
         assert wire._number - calls <= 11
         wire.transport.silence()
         await sim.node(2).group("7").execute(Board.say())

@@ -213,7 +213,7 @@ def test_a_client_remembers_only_the_last_names_and_no_unknown_one(monkeypatch: 
                 await client.group(name).execute(Witness.write())
         assert list(client._link.known._targets) == [*"ad"]
 
-    monkeypatch.setattr(link, "_MOST_NAMES", 3)
+    monkeypatch.setattr("paxos.remote.client.handles._MOST_NAMES", 3)
     simulate(story)
 
 

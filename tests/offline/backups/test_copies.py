@@ -130,7 +130,8 @@ async def test_no_client_moves_to_a_copy(tmp_path: Path) -> None:
         await node.execute(Office.send(""), timeout=DEADLINE)
         await until(
             lambda: (
-                reading.done() or f", epoch {node._runtime.first.agreed.epoch}), which" in client._link.all_reasons()
+                reading.done()
+                or f", epoch {node._runtime.first.agreed.epoch}), which" in client._link.dialer.all_reasons()
             ),
             "the refusal",
         )

@@ -96,7 +96,7 @@ def threads_end() -> None:
         refused(lambda: client.execute(ADD), "was closed")
         assert not called
 
-    wire = client._thread._made.link.wire
+    wire = client._thread._made.link.router.home.own
     in_child(work)
     assert events.get(0) is not None
     assert backup.read()
@@ -106,7 +106,7 @@ def threads_end() -> None:
 def child_releases() -> None:
     """A child keeps no socket of its parent. Without hooks, that holds once it has dropped the client."""
     held = [paxos.connect_sync(ADDRESS, timeout=DEADLINE)]
-    descriptor = held[0]._thread._made.link.wire.transport.get_extra_info("socket").fileno()
+    descriptor = held[0]._thread._made.link.router.home.own.transport.get_extra_info("socket").fileno()
 
     def work() -> None:
         if FORK == "no hooks":
@@ -155,7 +155,7 @@ def loop_refuses() -> None:
         async with paxos.connect(ADDRESS, timeout=DEADLINE) as own:
             assert await own.execute(ADD) == 2
 
-    wire = client._link.wire
+    wire = client._link.router.home.own
     in_child(lambda: loop.run_until_complete(calls()))
     in_child(lambda: loop.run_until_complete(ends()))
     in_child(lambda: (asyncio.run(calls()), asyncio.run(ends()), asyncio.run(follows_advice())))
@@ -170,7 +170,7 @@ def loop_runs_on() -> None:
     loop = asyncio.new_event_loop()
     loop.set_exception_handler(lambda *_: None)  # asyncio reports that the child has lost the socket
     client = loop.run_until_complete(paxos.connect(ADDRESS, timeout=DEADLINE).__aenter__())
-    wire = client._link.wire
+    wire = client._link.router.home.own
 
     def run_loop() -> None:
         for _ in range(5):

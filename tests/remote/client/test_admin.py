@@ -125,8 +125,8 @@ async def test_a_group_that_is_made_after_a_move_works_there(tmp_path: Path) -> 
             await client.propose(b"ends the connection")
         node.answer, node.cluster = says(rpcs.Created(7, 0)), msgspec.json.encode(Identity("new", 1, ("a",)))
         group = await client.create_group("shop", kind="k")
-        node.answer = lambda words: encode(words[2])
-        assert await group.propose(b"a") == b"shop\x007"
+        node.answer = lambda words: encode([words[2], words[4].split()[-1]])
+        assert await group.propose(b"a") == [b"shop", b"g7"]
 
 
 @story
@@ -134,7 +134,7 @@ async def test_a_checkpoint_may_take_any_time_but_needs_a_node_soon(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("paxos.api.admin.FIND_GROUP_SECONDS", 0.01)
-    monkeypatch.setattr("paxos.remote.client.link.GRACE_SECONDS", 0.0)
+    monkeypatch.setattr("paxos.remote.client.failures.GRACE_SECONDS", 0.0)
     async with Fake(tmp_path / "1", lambda words: None) as node:
         client = await paxos.connect(node.address)
         making = asyncio.ensure_future(client.admin.checkpoint())
@@ -182,7 +182,7 @@ def test_watches_follow_the_client_and_never_go_back(tmp_path: Path, monkeypatch
 @story
 async def test_a_watch_leaves_a_node_that_hangs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(admin_calls, "_REACH_SECONDS", 0.05)
-    monkeypatch.setattr("paxos.remote.client.link.GRACE_SECONDS", 0.0)
+    monkeypatch.setattr("paxos.remote.client.failures.GRACE_SECONDS", 0.0)
     monkeypatch.setitem(rpcs.RPCS, "NEXTLEADER", replace(rpcs.RPCS["NEXTLEADER"], hold=0.0))
     async with (
         Fake(tmp_path / "1", lambda words: None) as one,

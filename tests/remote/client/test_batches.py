@@ -19,10 +19,16 @@ from fake_node import Fake, told
 from nodes import DEADLINE, book, story, until
 from paxos.errors import ValueTooLarge
 from paxos.group.tasks.completion import ThreadFuture
-from paxos.remote.client import _attempts, link
+from paxos.group.tasks.verdict import Verdict, judged
+from paxos.remote.client import _attempts, failures
+from paxos.remote.client._session import Call
+from paxos.remote.client.connection import NodeConnection
+from paxos.remote.client.failures import Kind
+from paxos.remote.client.handles import TargetGroup
 from paxos.remote.rpc.cluster_identity import Identity
 from paxos.remote.rpc.replies import NAME, encode
-from paxos.remote.server import server
+from paxos.remote.server import _dispatch, handlers
+from paxos.remote.server._dispatch import ServedCall
 from paxos.testing import SimCluster
 from replies import change_replies
 from tills import Till
@@ -56,22 +62,22 @@ class Picky(paxos.StateMachine):
 
 
 @pytest.fixture
-def sent(monkeypatch: pytest.MonkeyPatch) -> list[link.Call]:
+def sent(monkeypatch: pytest.MonkeyPatch) -> list[Call]:
     """The calls that clients have sent, without HELLO."""
-    calls: list[link.Call] = []
-    send = link.Wire.send
+    calls: list[Call] = []
+    send = NodeConnection.send
 
-    def noted(wire: Any, call: link.Call, timeout: float) -> None:
+    def noted(wire: Any, call: Call) -> None:
         if call.name != "HELLO":
             calls.append(call)
-        send(wire, call, timeout)
+        send(wire, call)
 
-    monkeypatch.setattr(link.Wire, "send", noted)
+    monkeypatch.setattr(NodeConnection, "send", noted)
     monkeypatch.setattr(_attempts, "FIRST_ATTEMPT_SECONDS", DEADLINE)  # so a slow machine causes no further attempts
     return calls
 
 
-def names(calls: list[link.Call]) -> list[str]:
+def names(calls: list[Call]) -> list[str]:
     """Returns the names of the calls, and forgets the calls."""
     found = [call.name for call in calls]
     calls.clear()
@@ -117,7 +123,7 @@ async def outcomes(calls: Iterable[Any]) -> list[object]:
 
 @KEYS
 def test_calls_share_a_request_and_only_the_first_asks_for_the_limits(
-    keys: bool, tmp_path: Path, sent: list[link.Call]
+    keys: bool, tmp_path: Path, sent: list[Call]
 ) -> None:
     async def body(client: Any, node: Any) -> None:
         verb = "KEYED" if keys else "BATCH"
@@ -132,7 +138,7 @@ def test_calls_share_a_request_and_only_the_first_asks_for_the_limits(
 
 
 @KEYS
-def test_the_calls_of_threads_share_a_request(keys: bool, tmp_path: Path, sent: list[link.Call]) -> None:
+def test_the_calls_of_threads_share_a_request(keys: bool, tmp_path: Path, sent: list[Call]) -> None:
     at = f"unix:{tmp_path}/s"
     node = paxos.SyncNode.open(tmp_path / "1", node_id=1, cluster=book(1), state_machine=Till, serve=at, mirror=False)
     with node, paxos.connect_sync(at) as client, ThreadPoolExecutor(8) as pool:
@@ -204,7 +210,7 @@ def test_a_cancelled_call_or_another_timeout_leaves_the_others_alone(
             assert not any(b"never" in args for args in requests)
 
     requests: list[list[bytes]] = []
-    monkeypatch.setattr(link, "GRACE_SECONDS", 0.05)
+    monkeypatch.setattr(failures, "GRACE_SECONDS", 0.05)
     asyncio.run(body())
 
 
@@ -253,7 +259,7 @@ def test_all_attempts_have_one_name_and_one_expiry(keys: bool, tmp_path: Path) -
                 transport.abort()
             assert await outcomes(calls) == [b"a", b"b"]
             expiry, *others = attempts[0]
-            assert attempts[1] == [expiry + b" begun", *others]
+            assert attempts[1] == [expiry, *others]
 
     def answer(args: list[bytes]) -> bytes | None:
         if args[-1] == b"other":
@@ -269,7 +275,7 @@ def test_all_attempts_have_one_name_and_one_expiry(keys: bool, tmp_path: Path) -
 @story
 async def test_a_call_that_has_certainly_expired_begins_again(keys: bool, tmp_path: Path) -> None:
     expired = paxos.NotAvailable("the call has expired")
-    replies = [told(expired) if keys else encode(expired), told(b"a")]
+    replies = [told(expired) if keys else judged(expired, Verdict.RENEW), told(b"a")]
     async with faked(tmp_path, lambda args: replies.pop(0)) as (client, node):
         assert await outcomes(begun(client, [b"a"], keys)) == [b"a"]
         assert node.calls.count(b"LIMITS") == 2
@@ -277,7 +283,7 @@ async def test_a_call_that_has_certainly_expired_begins_again(keys: bool, tmp_pa
 
 @story
 async def test_a_call_in_doubt_gets_no_new_expiry(tmp_path: Path) -> None:
-    replies = [b"", encode(paxos.NotAvailable("the call has expired")), told(b"twice")]
+    replies = [b"", judged(paxos.NotAvailable("the call has expired"), Verdict.RENEW), told(b"twice")]
     async with faked(tmp_path, lambda args: replies.pop(0)) as (client, _):
         with pytest.raises(paxos.OutcomeUnknown, match="the call has expired"):
             await client.execute(b"a")
@@ -314,7 +320,7 @@ async def test_a_key_without_an_outcome_is_sent_again(tmp_path: Path) -> None:
 
 
 @story
-async def test_a_call_with_a_key_expires_within_the_lifetime(tmp_path: Path, sent: list[link.Call]) -> None:
+async def test_a_call_with_a_key_expires_within_the_lifetime(tmp_path: Path, sent: list[Call]) -> None:
     async with faked(tmp_path, lambda args: told(b"a", key_expiry=10**12 + 1)) as (client, node):
         await client.execute(b"a")
         node.answer = lambda args: told(*[b"a"] * (args[3] != b"LIMITS"), key_expiry=10**12 + 5)
@@ -350,7 +356,7 @@ def test_a_value_that_the_next_node_refuses_does_not_shift_the_results(bad: list
 def test_a_node_refuses_an_expiry_that_is_far_away(args: tuple[Any, ...], tmp_path: Path) -> None:
     async def body(client: Any, node: Any) -> None:
         reply = asyncio.get_running_loop().create_future()
-        client._link.begin(link.Call(reply, link.TargetGroup(), args[0], DEADLINE, (3 * HOUR, *args[1:]), True))
+        client._link.begin(Call(reply, TargetGroup(), args[0], DEADLINE, (3 * HOUR, *args[1:]), Kind.ONCE))
         with pytest.raises(paxos.NotAvailable, match="must expire within 7200 s"):
             await reply
         assert not machine.values
@@ -363,7 +369,7 @@ def test_a_node_refuses_an_expiry_that_is_far_away(args: tuple[Any, ...], tmp_pa
 
 @KEYS
 @pytest.mark.parametrize("error", [-HOUR, 3 * HOUR])
-def test_a_client_with_a_wrong_time_asks_again(keys: bool, error: int, tmp_path: Path, sent: list[link.Call]) -> None:
+def test_a_client_with_a_wrong_time_asks_again(keys: bool, error: int, tmp_path: Path, sent: list[Call]) -> None:
     async def body(client: Any, node: Any) -> None:
         await client.execute(b"first")
         group = sent[0].group
@@ -387,7 +393,7 @@ async def test_the_limits_of_a_cluster_are_not_used_in_a_restored_one(tmp_path: 
             node.cluster = msgspec.json.encode(Identity(cluster_token, epoch, (ancestor,)))
             for transport in node.transports:
                 transport.abort()
-            await until(lambda: not client._link.connected, "the end of the connection")
+            await until(lambda: not bool(client._link.router.own("")), "the end of the connection")
             node.calls.clear()
             await first(b"a")
             assert await client.execute(b"a") == b"a"
@@ -405,12 +411,12 @@ def test_the_next_attempt_leaves_a_silent_node(tmp_path: Path, monkeypatch: pyte
             assert b"BATCH BATCH" not in b" ".join(silent.calls)
 
     monkeypatch.setattr(_attempts, "FIRST_ATTEMPT_SECONDS", 0.05)
-    monkeypatch.setattr(link, "GRACE_SECONDS", 0.05)
+    monkeypatch.setattr(failures, "GRACE_SECONDS", 0.05)
     asyncio.run(body())
 
 
 def test_an_unexpected_error_of_the_node_tells_the_outcome(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, sent: list[link.Call], caplog: pytest.LogCaptureFixture
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, sent: list[Call], caplog: pytest.LogCaptureFixture
 ) -> None:
     def fail(*arguments: object) -> None:
         raise MemoryError("none left")
@@ -418,7 +424,7 @@ def test_an_unexpected_error_of_the_node_tells_the_outcome(
     async def body(client: Any, node: Any) -> None:
         await client.execute(b"first")
         for name in (b"BATCH", b"KEYED", b"PROPOSE", b"READ"):
-            monkeypatch.setitem(server._CALLS, name, server._CALLS[name]._replace(run=fail))
+            monkeypatch.setitem(handlers.CALLS, name, handlers.CALLS[name]._replace(run=fail))
         sent.clear()
         calls = client.execute(b"a"), client.execute(b"a", key="k"), client.propose(b"a"), client.read(b"a")
         assert await outcomes(calls) == [paxos.OutcomeUnknown] * 3 + [paxos.NotAvailable]
@@ -452,7 +458,7 @@ async def test_execute_many_stays_in_doubt_if_the_next_node_refuses_a_value(tmp_
 
 
 def test_typed_reads_share_a_request_and_fail_alone(
-    tmp_path: Path, sent: list[link.Call], monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, sent: list[Call], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def body(client: Any, node: Any) -> None:
         await node.execute(Till.add(12))
@@ -469,8 +475,8 @@ def test_typed_reads_share_a_request_and_fail_alone(
         assert await outcomes(map(client.read, [Till.filler(3000)] * 2)) == [bytes(3000)] * 2
         assert names(sent) == ["READ"] * 3, "large answers must wait for room, each by itself"
 
-    monkeypatch.setattr(server, "_REPLY_BYTES", 5000)
-    monkeypatch.setattr(server, "_RESULT_BYTES", 10_000)
+    monkeypatch.setattr(_dispatch, "REPLY_BYTES", 5000)
+    monkeypatch.setattr(_dispatch, "RESULT_BYTES", 10_000)
     with_node(tmp_path, Till, body)
 
 
@@ -497,7 +503,7 @@ def test_a_node_gives_up_the_calls_of_a_client_that_has_gone(name: str, group: s
 
     def replies() -> int:
         gc.collect()
-        return sum(isinstance(each, server._Reply) for each in gc.get_objects())
+        return sum(isinstance(each, ServedCall) for each in gc.get_objects())
 
     async def body() -> None:
         await sim.node(1).create_group("g", kind="g")
@@ -514,7 +520,7 @@ def test_a_node_gives_up_the_calls_of_a_client_that_has_gone(name: str, group: s
                 "KEYED": (*head, number, b"x"),
             }
             args["READ"] = "", "", "linearizable", "", 1, b"x"
-            call = link.Call(ThreadFuture(), target, name, math.inf, args.get(name, (b"{}",)), True)
+            call = Call(ThreadFuture(), target, name, math.inf, args.get(name, (b"{}",)), Kind.ONCE)
             client._calls._connection.begin(call)
         await sim.sleep(1)
         assert replies() == before + 30

@@ -8,6 +8,7 @@ import threading
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, closing, suppress
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import hiredis
@@ -20,7 +21,6 @@ from nodes import DEADLINE, Journal, book, story, until
 from paxos.errors import ValueTooLarge
 from paxos.group.tasks.completion import ThreadFuture
 from paxos.remote.rpc.replies import encode
-from paxos.remote.server._outbox import ReplyOutbox
 
 pytestmark = pytest.mark.slow
 
@@ -231,22 +231,18 @@ def test_many_calls_share_writes_in_both_directions(tmp_path: Path) -> None:
         writes: dict[str, int] = {}
 
         def counted(side: str, transport: Any) -> Any:
-            class Counted:
-                def __getattr__(self, name: str) -> Any:
-                    if name == "write":
-                        writes[side] = writes.get(side, 0) + 1
-                    return getattr(transport, name)
+            def write(data: bytes) -> None:
+                writes[side] = writes.get(side, 0) + 1
+                transport.write(data)
 
-            return Counted()
+            return SimpleNamespace(write=write)
 
-        assert client._link.wire is not None
+        assert client._link.router.home.own is not None
         assert node._server is not None
-        client._link.wire.transport = counted("client", client._link.wire.transport)
+        own = client._link.router.home.own
+        own.write = counted("client", own.transport).write
         (connection,) = node._server.connections
-        connection.outbox = ReplyOutbox(
-            node._server.loop, True, connection._todo, connection.transport, counted("node", connection.transport),
-            connection.account, connection._after_flush,
-        )  # fmt: skip
+        connection.outbox.writer = counted("node", connection.transport)
         await asyncio.gather(*[client.propose(b"%d" % i) for i in range(1000)])
         assert writes["client"] == 2
         assert writes["node"] < 100
@@ -423,7 +419,7 @@ async def test_a_silent_node_is_left_after_the_time_limit(tmp_path: Path) -> Non
         with pytest.raises(paxos.NotAvailable, match=r"has not answered within 0.05 s"):
             await waiting[1]
         assert await client.propose(b"b") == b"done"
-        assert len(client._link._wires) == 1
+        assert len(client._link.dialer.connections) == 1
 
 
 def test_a_thread_waits_until_its_client_has_left_a_silent_node(
@@ -448,9 +444,9 @@ def test_a_thread_waits_until_its_client_has_left_a_silent_node(
 async def test_a_cancelled_proposal_is_not_sent_later(tmp_path: Path) -> None:
     async with Fake(tmp_path / "1", done) as node:
         async with paxos.connect(node.address) as client:
-            assert client._link.wire is not None
-            client._link.wire.end()
-            await until(lambda: client._link.wire is None, "the end of the connection")
+            assert client._link.router.home.own is not None
+            client._link.router.home.own.end()
+            await until(lambda: not client._link.dialer.connections, "the end of the connection")
             cancelled, kept = client.propose(b"a"), client.propose(b"b")
             cancelled.cancel()
             assert await kept == b"done"
@@ -482,7 +478,7 @@ def test_a_wrong_address_is_named_in_the_error(address: Any, error: type[Excepti
 
 def test_a_client_reaches_a_node_that_is_far_away(monkeypatch: pytest.MonkeyPatch) -> None:
     """On the clock of the loop, each answer during authentication takes more than half of the time that one step may take."""
-    monkeypatch.setattr("paxos.remote.client.link._DIAL_SECONDS", 100)
+    monkeypatch.setattr("paxos.remote.client.connection._DIAL_SECONDS", 100)
     asked: list[bytes] = []
 
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -511,7 +507,7 @@ def test_a_client_reaches_a_node_that_is_far_away(monkeypatch: pytest.MonkeyPatc
 async def test_a_refused_greeting_is_not_kept_for_another_connection(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("paxos.remote.client.link._DIAL_SECONDS", 2 * DEADLINE)
+    monkeypatch.setattr("paxos.remote.client.connection._DIAL_SECONDS", 2 * DEADLINE)
     refusal = encode([1, paxos.NodeClosed("this node stops")])
     async with (
         Fake(tmp_path / "1", done, refusal) as closed,
@@ -602,7 +598,7 @@ def test_calls_of_a_closed_client_end_at_once(tmp_path: Path) -> None:
         async with paxos.connect(f"unix:{tmp_path}/node.sock") as other:
             await node.close()
             waiting = other.propose(b"a", timeout=DEADLINE)
-            await until(lambda: other._link.failures.reasons, "an attempt to connect again")
+            await until(lambda: other._link.dialer.reasons, "an attempt to connect again")
         with pytest.raises(paxos.NodeClosed, match="this client was closed"):
             await waiting
 

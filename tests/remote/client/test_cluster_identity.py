@@ -140,7 +140,7 @@ def test_a_client_waits_until_a_node_shows_where_it_comes_from(identity: Any, wo
                 await client.propose(b"a")
             node.answer = done
             waiting = client.propose(b"b", timeout=DEADLINE)
-            await until(lambda: words in client._link.all_reasons(), "the refusal")
+            await until(lambda: words in client._link.dialer.all_reasons(), "the refusal")
             assert node.calls.count(b"PROPOSE") == 1
             of(node, "b", 6, ("a",))
             assert await waiting == b"done"

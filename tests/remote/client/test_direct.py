@@ -22,7 +22,9 @@ from paxos.api.client import stay_at_node
 from paxos.group.tasks.loop_thread import LoopThread
 from paxos.machine.calls import WITHHELD_MARK
 from paxos.recipes import Counter
-from paxos.remote.client import _attempts, direct, silence
+from paxos.remote.client import _attempts, direct, failures
+from paxos.remote.client._session import PROBE_ID
+from paxos.remote.rpc._packing import RequestHeader
 from paxos.remote.rpc.replies import NAME, encode
 from ports import free_port
 from tests.support.two_releases import modules
@@ -42,10 +44,10 @@ def wait_for(done: Callable[[], object]) -> None:
 def with_line(client: Any, call: Callable[[], object]) -> Any:
     """Repeats a call until the client has a line. Returns the line."""
     own = client._thread._made.direct
-    own._dial_at = 0.0
+    own._dial_at.clear()
     wait_for(lambda: (call(), own._idle)[1])
     own._shared_until = 0.0
-    return own._idle[0]
+    return next(iter(own._idle.values()))
 
 
 class Pair:
@@ -109,7 +111,7 @@ def test_usual_calls_need_no_other_thread(tmp_path: Path, secure: bool) -> None:
             assert client.read(Counter.total("a").data)
         node._server.budgets.connections.resize(8)
         with pytest.raises(paxos.PaxosError, match="crowded=True"):
-            direct._DirectConnection(line._link, line.wire).connect()
+            direct.Line(line._link, line.beside, print).connect().send(None)
 
 
 @pytest.mark.parametrize("fault", [b"", None, b"$9\r\nhalf", b"?\r\n", CLOSED])
@@ -118,14 +120,13 @@ def test_the_link_repeats_the_same_write(
     pair: Pair, fault: bytes | None, key: str | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(_attempts, "FIRST_ATTEMPT_SECONDS", 0.05)
-    monkeypatch.setattr(direct, "GRACE_SECONDS", 0.0)
+    monkeypatch.setattr(failures, "GRACE_SECONDS", 0.0)
     pair.script = [fault]
     assert pair.client.execute(b"w", key=key) == b"w"
     assert pair.nodes[1].calls
     assert len(pair.seen) > 1
-    (name, expiry, *others), *later = [(words[3], *words[5:]) for words in pair.seen]
-    assert {(each[0], each[1].removesuffix(b" begun"), *each[2:]) for each in later} == {(name, expiry, *others)}
-    assert fault is CLOSED or later[-1][1] == expiry + b" begun"
+    assert len({(words[3], *words[5:]) for words in pair.seen}) == 1
+    assert fault is CLOSED or RequestHeader(pair.seen[-1][4]).begun
 
 
 def test_a_lost_attempt_leaves_doubt_and_a_refusal_leaves_none(pair: Pair) -> None:
@@ -137,12 +138,12 @@ def test_a_lost_attempt_leaves_doubt_and_a_refusal_leaves_none(pair: Pair) -> No
         pair.client.execute(b"w")
 
 
-@pytest.mark.parametrize("sign", [None, silence.CUT_OFF])
+@pytest.mark.parametrize("sign", [None, [PROBE_ID, 0]])
 @pytest.mark.parametrize("first", [0, 1])
 def test_a_read_goes_to_the_next_node_too_and_the_first_answer_counts(
     pair: Pair, sign: object, first: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(silence, "SILENT_SECONDS", 0.05)
+    monkeypatch.setattr(failures, "SILENT_SECONDS", 0.05)
     pair.script = [None, sign and (lambda: pair.send(0, sign)), None]
     pair.line.poller = Mock(wraps=pair.line.poller)
     with ThreadPoolExecutor(1) as pool:
@@ -161,17 +162,11 @@ def test_a_read_goes_to_the_next_node_too_and_the_first_answer_counts(
 
 
 def test_a_sign_of_life_keeps_a_read_on_the_line(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    pair.script = [None, lambda: pair.send(0, silence.ALIVE, [int(pair.seen[0][1]), b"slow"])]
-    monkeypatch.setattr(pair.line.wire, "round_trip", DEADLINE)
-    monkeypatch.setattr(silence, "SILENT_SECONDS", 0.05)
+    pair.script = [None, lambda: pair.send(0, [PROBE_ID, 1], [int(pair.seen[0][1]), b"slow"])]
+    monkeypatch.setattr(pair.line, "round_trip", DEADLINE)
+    monkeypatch.setattr(failures, "SILENT_SECONDS", 0.05)
     assert pair.client.read(b"q", timeout=DEADLINE) == b"slow"
     assert (pair.nodes[1].calls, pair.line.socket.fileno() >= 0) == ([], True)
-
-
-def test_a_line_asks_after_a_silent_second_and_gives_up_after_another() -> None:
-    watch, sent = silence.Silence(), list[bytes]()
-    seen = [(watch.lasts(10, now, 0.5, sent.append), len(sent)) for now in (10.9, 11.2, 12.6, 12.8)]
-    assert seen == [(False, 0), (False, 1), (False, 1), (True, 1)]
 
 
 @pytest.mark.parametrize("fault", [b"", b"?\r\n", CLOSED])
@@ -193,24 +188,35 @@ def test_no_call_is_repeated_in_a_restored_cluster(pair: Pair, method: str, erro
 def test_a_line_leads_only_to_the_node_of_the_link(pair: Pair, other: bytes) -> None:
     pair.nodes[0].cluster = other
     with pytest.raises(paxos.PaxosError, match="another node"):
-        direct._DirectConnection(pair.link, pair.link.wire).connect()
+        direct.Line(pair.link, pair.line.beside, print).connect().send(None)
 
 
-def test_signs_of_life_keep_an_attempt_until_it_has_stalled(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    signs, poller = [b"0"] * 10 + [b"%d" % (pair.line._number + 1), b"0"], pair.line.poller
-    now = [time.monotonic()]
+@pytest.mark.parametrize("is_right", [False, True])
+def test_a_line_sends_the_password_only_after_the_tag_of_its_node(tmp_path: Path, is_right: bool) -> None:
+    (file := tmp_path / "password").write_text("a-password-for-this-test")
+    file.chmod(0o600)
+    options: dict[str, Any] = {"serve": f"127.0.0.1:{free_port()}", "access": paxos.Access(password_file=file)}
+    with (
+        paxos.SyncNode.open(tmp_path / "data", node_id=1, cluster=book(1), state_machine=Counter, **options),
+        paxos.connect_sync(options["serve"], password=file.read_text(), timeout=DEADLINE) as client,
+    ):
+        old = with_line(client, lambda: client.execute(Counter.add("b", 1)))
+        beside = Mock(wraps=old.beside, address=old.address, cluster=old.cluster, round_trip=0, moves=0)
+        beside.node_id = 1 if is_right else 2
+        line = direct.Line(old._link, beside, print)
+        line.exchange = Mock(wraps=line.exchange)
+        with pytest.raises(StopIteration if is_right else paxos.PaxosError):
+            line.connect().send(None)
+        assert ("AUTH" in [each.args[0].name for each in line.exchange.call_args_list]) == is_right
+        line.end()
 
-    class Slow:
-        def poll(self, ms: int) -> Any:
-            if ms:
-                now[0] += 1
-                pair.runner.loop.call_soon_threadsafe(pair.sign, signs.pop(0))
-            return poller.poll(ms and 1000 * DEADLINE)
 
-    monkeypatch.setattr(direct, "monotonic", lambda: now[0])
-    pair.script, pair.line.poller = [None], Slow()
-    assert pair.client.execute(b"w") == b"w"
-    assert signs == [b"0"]
+def test_a_line_ends_with_the_connection_of_the_link(pair: Pair) -> None:
+    pair.link.loop.call_soon_threadsafe(pair.line.beside.end)
+    pair.nodes[1].cluster = pair.nodes[0].cluster  # a proxy leads to the same node
+    wait_for(lambda: not pair.line.beside.open)
+    assert [pair.client.read(b"q") for _ in range(2)] == [b"q"] * 2
+    assert (pair.line.open, pair.nodes[1].calls.count(b"READ")) == (False, 2)
 
 
 def test_other_threads_use_the_link_and_close_leaves_doubt(pair: Pair) -> None:
@@ -245,17 +251,8 @@ def test_a_forked_child_gives_the_line_up(pair: Pair) -> None:
     if not (child := os.fork()):
         os._exit(not os.path.samestat(os.fstat(pair.line.socket.fileno()), os.stat(os.devnull)))
     assert os.waitpid(child, 0)[1] == 0
-    before = pair.line._number
-    assert (pair.client.read(b"q"), pair.line._number) == (b"q", before + 1)
-
-
-def test_only_an_equal_read_keeps_its_request(pair: Pair) -> None:
-    other = pair.client.group("g")
-    other._calls._target.bind(7)
-    assert [pair.client.read(query) for query in (b"q", b"q", b"r")] == [b"q", b"q", b"r"]
-    other.read(b"r")
-    other.read(b"r", timeout=9)
-    assert len(set(map(tuple, pair.seen))) == 4
+    pair.client._thread._made._post = None  # the read must not need the link
+    assert pair.client.read(b"q") == b"q"
 
 
 def test_a_read_leaves_a_node_whose_class_hides_a_value(tmp_path: Path) -> None:
@@ -277,9 +274,9 @@ def test_a_read_leaves_a_node_whose_class_hides_a_value(tmp_path: Path) -> None:
             with paxos.connect_sync([*places.values()], timeout=DEADLINE) as client:
                 stay_at_node(client)  # either node may lead, but the reads must begin at the older one
                 line = with_line(client, lambda: client.read(get("absent")))
-                before = line._number
+                line.poller = Mock(wraps=line.poller)
                 assert [client.read(get("marked")), client.read(get("hidden"))] == [orders["marked"], orders["hidden"]]
-                assert (line.wire.node_id, line._number) == (1, before + 2)
+                assert (line.node_id, line.poller.poll.call_count >= 2) == (1, True)
             with paxos.connect_sync(places[1], timeout=DEADLINE) as client:
                 with_line(client, lambda: client.read(get("absent")))
                 with pytest.raises(paxos.VersionRefused, match=r"Order\.net"):

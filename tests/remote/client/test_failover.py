@@ -15,6 +15,7 @@ import pytest
 import paxos
 from marks import long_cases
 from paxos.api.tables import Tables
+from paxos.remote.client.failures import Kind
 from paxos.remote.client.remote import RemoteNode
 from paxos.testing import SimCluster
 from process_cluster import DEADLINE, MakeCluster, wait_until
@@ -240,14 +241,14 @@ def test_a_read_leaves_nodes_that_fall_silent_together_unless_they_alone_have_it
         group = await client.create_group("a", kind="ledger", voters=voters)
         await group.read(GET)
         await asyncio.sleep(2)
-        used = client._link.routes.wire_of(group._calls._target)
+        used = client._link.router.own("a")
         for node in {used.node_id, 3 if used.node_id == 2 else 2}:
             sim.cluster.world.pause(node - 1, 10 * 10**9)
-        idle = [wire for wire in client._link.wires().values() if wire is not used]
+        idle = [wire for wire in client._link.dialer.by_node().values() if wire is not used]
         reading = group.read(GET, timeout=30)
         await asyncio.sleep(2.2)
         assert not any(wire.open for wire in idle)
-        assert [call.stays for call in used.calls.values()] == [len(voters) > 1]
+        assert [call.kind is Kind.LEFT for call in used.calls.values()] == [len(voters) > 1]
         assert await asyncio.wait_for(reading, 3 if len(voters) > 1 else 10) == 0
 
     with SimCluster(Ledger, kinds={"ledger": Ledger}, nodes=7, seed=1) as sim:
@@ -336,7 +337,7 @@ def test_a_late_attempt_undoes_no_later_call(call: str, dropped_before: bool) ->
         for step in steps:
             await step()
         before = {info.name: info.id for info in await client.groups()}
-        (await sim.connect(1))._link.wire.transport.write(*held)
+        (await sim.connect(1))._link.router.home.own.transport.write(*held)
         await asyncio.sleep(5)
         assert {info.name: info.id for info in await client.groups()} == before
         assert ("a" in before) == (call == "drop_group")
@@ -411,7 +412,7 @@ def test_each_call_survives_the_loss_of_a_real_leader(fault: str, threads: bool,
 
     def is_sent(name: str, client: Any) -> bool:
         link = client._thread._made.link if threads else client._link
-        return name in REPEATED or link.wire is None or bool(link.wire.calls)
+        return name in REPEATED or link.router.home.own is None or bool(link.router.home.own.calls)
 
     app = "tests.support.ledger_app:Ledger"
     cluster = make_cluster(arguments=[f"--set=state_machine={app}", f"--set=kinds=ledger={app}"])

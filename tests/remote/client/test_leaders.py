@@ -13,15 +13,24 @@ import paxos
 from nodes import DEADLINE, Cluster, story
 from paxos.group.tasks.completion import NOBODY
 from paxos.recipes import Lock
-from paxos.remote.client.link import Call, TargetGroup, Wire
-from paxos.remote.client.routes import BUSY_REQUESTS
-from paxos.remote.server import server
+from paxos.remote.client._session import Call
+from paxos.remote.client.connection import NodeConnection
+from paxos.remote.client.failures import Failure, Kind
+from paxos.remote.client.handles import TargetGroup
+from paxos.remote.client.router import BUSY_REQUESTS
+from paxos.remote.rpc.cluster_identity import Identity
+from paxos.remote.server import handlers
 from paxos.testing import SimCluster
 from ports import free_port
 
 
 class Till(paxos.Replicated):
+    emits = int
     total: int = 0
+
+    @paxos.command
+    def ring(self, topic: str) -> None:
+        self.emit(topic, 1)
 
     @paxos.command
     def add(self) -> int:
@@ -70,21 +79,24 @@ class Scene:
             await self.cluster.node(leader.node_id).group(name).admin.transfer(node)
         await asyncio.sleep(0.1)
 
-    def wire(self, node: int) -> Wire:
-        return self.client._link.wires()[node]
+    def wire(self, node: int) -> NodeConnection:
+        return self.client._link.dialer.by_node()[node]
 
 
 def simulate(main: Callable[[Scene], Awaitable[None]]) -> None:
-    def send(wire: Wire, call: Call, timeout: float) -> None:
+    def send(wire: NodeConnection, call: Call) -> None:
         scene.sent.append((call.name, wire.node_id))
-        original(wire, call, timeout)
+        original(wire, call)
 
     async def run() -> None:
         await scene.connect()
         await main(scene)
 
-    original = Wire.send
-    with SimCluster(Till, kinds={"till": Till, "locks": Lock}, seed=0) as cluster, patch.object(Wire, "send", send):
+    original = NodeConnection.send
+    with (
+        SimCluster(Till, kinds={"till": Till, "locks": Lock}, seed=0) as cluster,
+        patch.object(NodeConnection, "send", send),
+    ):
         scene = Scene(cluster)
         cluster.run(run())
 
@@ -127,14 +139,15 @@ def test_a_client_stays_at_a_better_node(reason: str) -> None:
     async def main(scene: Scene) -> None:
         link = scene.client._link
         if reason == "other machine":
-            link.addresses.append("10.0.0.1:1")
+            link.dialer.addresses.append("10.0.0.1:1")
         else:
-            wire = await link.reach(link.addresses[2])
+            wire = await link.dialer.reach(link.dialer.addresses[2])
             assert wire is not None
-            wire.round_trip, wire.crowded = 0.04 * (reason == "far"), reason == "crowded"
+            wire.round_trip = 0.04 * (reason == "far")
+            wire.accept(Identity(wire.cluster or "", node_id=wire.node_id, crowded=reason == "crowded"), 0)
         await scene.warm_up(scene.client)
         assert await scene.nodes_of(scene.client.read, Till.get()) == [scene.own]
-        assert (scene.leader in link.wires()) == (reason == "far")
+        assert (scene.leader in link.dialer.by_node()) == (reason == "far")
 
     simulate(main)
 
@@ -236,8 +249,7 @@ def test_a_forged_position_costs_only_one_linearizable_read() -> None:
     async def main(scene: Scene) -> None:
         await scene.warm_up(scene.client)
         assert await scene.client.execute(Till.add()) == 1
-        router: Any = scene.client._link._router
-        router._leads[""].note(0, (0, 0, 1 << 60))
+        scene.client._link.router.home.shown = 0, 0, 1 << 60
         begun = scene.cluster.now
         assert await scene.nodes_of(scene.client.read, Till.get(), consistency="stale") == [scene.own]
         assert scene.cluster.now - begun < 0.05
@@ -299,13 +311,6 @@ def test_a_node_that_has_missed_a_new_group_does_not_answer_from_the_old_one(is_
     simulate(main)
 
 
-def test_a_position_holds_only_in_its_cluster() -> None:
-    call = Call(NOBODY, TargetGroup(), "READ", 1, ("", "", "stale", "", 1, b"q"), False, after=(0, 0, 77))
-    assert b"1 0 77" in call.packed(1, 1)
-    call.group.moves = 1
-    assert b"77" not in call.packed(1, 1)
-
-
 @pytest.mark.parametrize("fault", ["silent", "cut off", "killed", "transfer"])
 def test_no_call_fails_when_the_leader_changes(fault: str) -> None:
     async def main(scene: Scene) -> None:
@@ -332,11 +337,38 @@ def test_no_call_fails_when_the_leader_changes(fault: str) -> None:
     simulate(main)
 
 
+def test_a_write_with_little_time_does_not_depend_on_the_way_to_the_leader() -> None:
+    async def main(scene: Scene) -> None:
+        await scene.client.execute(Till.add())
+        await scene.warm_up(scene.client)
+        assert await scene.nodes_of(scene.client.execute, Till.add(), timeout=2) == [scene.own]
+        mixed = lambda: asyncio.gather(*[scene.client.execute(Till.add(), timeout=each) for each in (30, 30, 2)])  # noqa: E731
+        assert (await scene.nodes_of(mixed))[-1] == scene.own
+        scene.wire(scene.leader).transport.silence()
+        assert await scene.client.execute(Till.add(), timeout=1) == 6
+
+    simulate(main)
+
+
+def test_a_busy_client_gets_the_event_of_a_write_that_follows_its_subscription() -> None:
+    async def main(scene: Scene) -> None:
+        await scene.warm_up(scene.client)
+        for number in range(60):
+            events = scene.client.events(f"{number}/")
+            await scene.client.execute(Till.ring(f"{number}/"))
+            assert await events.get(0.5) is not None
+            assert await scene.nodes_of(scene.client.execute, Till.add()) != []
+            assert ("BATCH", scene.leader) in scene.sent
+            events.close()
+
+    simulate(main)
+
+
 def test_a_client_avoids_a_leader_that_has_missed_a_deadline() -> None:
     async def main(scene: Scene) -> None:
         await scene.warm_up(scene.client)
         link, wire = scene.client._link, scene.wire(scene.leader)
-        link._end_late(wire, Call(NOBODY, TargetGroup(), "BATCH", 1, (), True), was_receiving=False)
+        link.failed(wire, Call(NOBODY, TargetGroup(), "BATCH", 1, (), Kind.FIRST_ATTEMPT), Failure.LATE, "is late")
         for _ in range(20):
             assert set(await scene.nodes_of(scene.warm_up, scene.client)) == {scene.own}
             await asyncio.sleep(1)
@@ -365,7 +397,7 @@ def test_a_leader_that_only_the_client_cannot_reach_is_left_alone() -> None:
 )
 def test_after_a_refusal_a_client_stays_at_its_node_for_long(name: bytes, error: type[Exception]) -> None:
     async def main(scene: Scene) -> None:
-        right, run = server._CALLS[name]
+        right, run = handlers.CALLS[name]
         refused = []
 
         def refuse(client: Any, group: Any, *args: Any) -> None:
@@ -374,7 +406,7 @@ def test_after_a_refusal_a_client_stays_at_its_node_for_long(name: bytes, error:
                 raise error("not here")
             run(client, group, *args)
 
-        with patch.dict(server._CALLS, {name: server._Call(right, refuse)}):
+        with patch.dict(handlers.CALLS, {name: handlers.Handler(right, refuse)}):
             for total in range(1, 101):
                 assert await scene.client.execute(Till.add()) == await scene.client.read(Till.get()) == total
                 await asyncio.sleep(0.5)
@@ -390,7 +422,9 @@ def test_a_client_whose_node_fails_keeps_one_connection_for_each_node() -> None:
         await scene.cluster.crash(scene.own)
         assert await scene.client.execute(Till.add()) == 1
         await asyncio.sleep(1)
-        assert sorted(wire.node_id for wire in scene.client._link._wires) == sorted([scene.third, scene.leader])
+        assert sorted(wire.node_id for wire in scene.client._link.dialer.connections) == sorted(
+            [scene.third, scene.leader]
+        )
         await scene.client.close()
 
     simulate(main)
@@ -409,23 +443,23 @@ async def test_threads_get_a_direct_connection_to_the_leader(tmp_path: Path, is_
                 with patch.object(made, "_post", wraps=made._post) as post:
                     assert client.execute(Till.add(), timeout=DEADLINE) == (total := total + 1)
                     assert client.read(Till.get(), timeout=DEADLINE) == total
-                lead = made.link._router._leads[""]
-                is_direct = 2 in lead.positions and not post.called
+                route = made.link.router.home
+                is_direct = 2 in made.direct._idle and route.shown is not None and not post.called
                 assert client.read(Till.get(), consistency="stale", timeout=DEADLINE) == total
 
-            with patch.object(made.link, "lead_of", wraps=made.link.lead_of) as lead_of:
-                assert client.execute(Till.add(), key="k", timeout=DEADLINE) == (total := total + 1)
-            assert not lead_of.called
+            shown = route.shown
+            assert client.execute(Till.add(), key="k", timeout=DEADLINE) == (total := total + 1)
+            assert route.shown == shown
 
             # The leader does not answer. The read leaves it when the own node names another, or after half of its time.
             def swallow(client: Any, group: Any, *args: Any) -> None:
                 if group.node_id != 2:
                     read.run(client, group, *args)
                 elif is_deposed:
-                    lead.node, lead.wire = 1, None
+                    route.leader_id, route.leader = 1, None
 
-            read = server._CALLS[b"READ"]
-            with patch.dict(server._CALLS, {b"READ": server._Call(read.right, swallow)}):
+            read = handlers.CALLS[b"READ"]
+            with patch.dict(handlers.CALLS, {b"READ": handlers.Handler(read.right, swallow)}):
                 assert client.read(Till.get(), timeout=3600 if is_deposed else 20) == total
         assert not made.direct.sockets()
 

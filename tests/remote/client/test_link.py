@@ -13,8 +13,11 @@ import pytest
 import paxos
 from paxos.errors import AccessDenied, Applied, NodeClosed, NotAvailable, OutcomeUnknown, PaxosError
 from paxos.group.tasks.subscriptions import ENDED
+from paxos.remote.client._session import Call
 from paxos.remote.client.backups import FetchedBackup
-from paxos.remote.client.link import Call, ClientLink, TargetGroup
+from paxos.remote.client.failures import Kind
+from paxos.remote.client.handles import TargetGroup
+from paxos.remote.client.link import ClientLink
 from paxos.remote.client.link_thread import LinkThread
 from paxos.remote.client.remote import RemoteNode
 from paxos.remote.rpc.cluster_identity import Identity
@@ -22,9 +25,9 @@ from paxos.remote.rpc.replies import Raised
 from scripted_nodes import DOWN, FIRST, RESTORED, Net, outcome
 
 
-def begin(link: ClientLink, timeout: Any = 9.0, *, changes: bool = False, **more: Any) -> Future[Any]:
+def begin(link: ClientLink, timeout: Any = 9.0, kind: Kind = Kind.READ, **more: Any) -> Future[Any]:
     link.begin(
-        Call(done := Future(), more.pop("group", TargetGroup()), "X", timeout, more.pop("args", ()), changes, **more)
+        Call(done := Future(), more.pop("group", TargetGroup()), "X", timeout, more.pop("args", ()), kind, **more)
     )
     return done
 
@@ -47,7 +50,7 @@ def test_the_pauses_between_rounds_grow_and_each_call_has_its_own_limit(net: Net
     assert (sent.timeout, sent.socket.keep_alive) == (0.88, (10, 5, 3))
     sent.answer(b"ok")
     net.advance(0.05)
-    assert (outcome(long), net.idle(), link.all_reasons()[-17:]) == (b"ok", True, "no connection yet")
+    assert (outcome(long), net.idle(), link.dialer.all_reasons()[-17:]) == (b"ok", True, "no connection yet")
 
 
 def test_each_step_of_authentication_gets_a_second_at_each_connection(net: Net) -> None:
@@ -62,11 +65,11 @@ def test_each_step_of_authentication_gets_a_second_at_each_connection(net: Net) 
         assert auth.args == [b"ada", b"secret"]
         net.advance(0.9)
         auth.answer(None)
-        assert ("a:1: no answer" in link.all_reasons(), silent.socket.open) == (node == "b", False)
+        assert ("a:1: no answer" in link.dialer.all_reasons(), silent.socket.open) == (node == "b", False)
         net.request().socket.abort()
     net.request().socket.abort()
     assert net.request().name == "PING"
-    assert len(link._waiting) == 1  # a greeting goes to no other node
+    assert len(link.router.waiting()) == 1  # a greeting goes to no other node
 
 
 @pytest.mark.parametrize(("round_trip", "left_at"), [(0, 1000), (0.6, 2800)])
@@ -164,14 +167,14 @@ def test_a_link_that_reaches_no_node_is_closed(net: Net) -> None:
 def test_the_nodes_that_get_a_call_after_a_fault(
     net: Net, nodes: str, fault: type | None, changes: bool, asked: str, error: type
 ) -> None:
-    done = begin(net.connect(nodes), 4.9, changes=changes)
+    done = begin(net.connect(nodes), 4.9, kind=Kind.ONCE if changes else Kind.READ)
     for number, node in enumerate(asked):
         sent = net.request()
         assert (sent.socket.node, sent.timeout) == (node, round(4.9 - number, 1))
         net.advance(1)
         sent.answer(fault("the reason")) if fault else sent.socket.abort(OSError("the reason"))
     assert (net.requests(), outcome(done), "the reason" in str(done.exception())) == ([], error, True)
-    assert net.link.connected == sent.socket.open == (fault is not None and asked == "a")
+    assert sent.socket.open == (fault is not None and asked == "a")
 
 
 def test_a_read_is_repeated_until_its_timeout_with_pauses_after_a_round(net: Net) -> None:
@@ -185,7 +188,7 @@ def test_a_read_is_repeated_until_its_timeout_with_pauses_after_a_round(net: Net
 
 @pytest.mark.parametrize("fault", [None, NodeClosed])
 def test_a_call_whose_timeout_is_for_each_step_gets_all_of_it_at_the_next_node(net: Net, fault: type | None) -> None:
-    begin(net.connect("ab"), 2, hold_seconds=math.inf)
+    begin(net.connect("ab"), 2, hold=math.inf)
     (sent,) = net.requests(60)
     sent.answer(fault("closed")) if fault else sent.socket.abort()
     assert net.request().timeout == 2
@@ -195,7 +198,7 @@ def test_a_call_whose_timeout_is_for_each_step_gets_all_of_it_at_the_next_node(n
 
 
 def query(link: ClientLink, timeout: float = 9.0) -> Future[Any]:
-    link.begin(Call(done := Future(), TargetGroup(), "READ", timeout, (), False))
+    link.begin(Call(done := Future(), TargetGroup(), "READ", timeout, (), Kind.QUERY))
     return done
 
 
@@ -212,9 +215,9 @@ def test_a_node_that_gives_signs_of_life_keeps_its_calls_and_an_idle_one_is_not_
 
 def test_silence_moves_only_the_calls_that_are_safe_to_repeat(net: Net) -> None:
     link, net.silent = net.connect("ab"), "a"
-    read, repeated = begin(link), begin(link, changes=True, is_repeated=True)
-    once, stays = begin(link, changes=True), begin(link, stays=True)
-    *_, sent_once, _ = net.requests(2)
+    read, repeated = begin(link), begin(link, kind=Kind.REPEATABLE)
+    once, stays = begin(link, kind=Kind.ONCE), begin(link, kind=Kind.PINNED)
+    *_, sent_once, _ = net.requests(1.99)
     assert not any(each.done() for each in (read, repeated, once, stays))
     (moved,) = net.requests(0.15)
     moved.answer(b"moved")
@@ -227,15 +230,15 @@ def test_silence_moves_only_the_calls_that_are_safe_to_repeat(net: Net) -> None:
 
 def test_a_call_tries_each_node_that_is_cut_off_in_turn_and_polls_and_attempts_stay(net: Net) -> None:
     link, net.cut_off = net.connect("abc"), "abc"
-    begin(link, is_long_poll=True), begin(link, changes=True, is_repeated=True), begin(link, args=("moves",))
-    assert [sent.socket.node for sent in net.requests(4) if sent.args] == [*"abca"]
+    begin(link, kind=Kind.POLL), begin(link, kind=Kind.ATTEMPT), begin(link, args=("moves",))
+    assert [sent.socket.node for sent in net.requests(3.9) if sent.args] == [*"abca"]
     assert [len(socket._wire.calls) for socket in net.sockets] == [2, 0, 0, 1]
 
 
 def test_proposals_that_wait_for_the_window_go_to_the_next_node(net: Net, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos.remote.client.link.WRITE_WINDOW_BYTES", 1)
+    monkeypatch.setattr("paxos.remote.client._session.WRITE_WINDOW_BYTES", 1)
     link, net.silent = net.connect("ab"), "a"
-    calls = [begin(link, changes=True, args=(bytes(5000),)) for _ in range(2)]
+    calls = [begin(link, kind=Kind.ONCE, args=(bytes(5000),)) for _ in range(2)]
     stays, moved = net.requests(3)
     for sent in stays, moved:
         sent.answer(sent.socket.node.encode())
@@ -246,16 +249,9 @@ def test_a_far_node_gets_a_round_trip_more(net: Net) -> None:
     link, net.silent, net.handshake = net.connect("ab"), "a", 0.3
     begin(link)
     net.advance(0.31)
-    link.wire.round_trip = 0.5
+    link.router.home.own.round_trip = 0.5
     assert len(net.requests(2.4)) == len(net.sockets) == 1
     assert net.requests(0.6)[0].socket.node == "b"
-
-
-def test_a_client_with_nowhere_else_to_go_keeps_waiting(net: Net) -> None:
-    done, net.silent = query(net.connect("a")), "a"
-    (sent,) = net.requests(8)
-    sent.answer(b"slow")
-    assert (outcome(done), sent.socket.probes, net.link.connected) == (b"slow", [], True)
 
 
 @pytest.mark.parametrize("first", ["a", "b"])
@@ -288,7 +284,7 @@ def test_a_query_without_time_left_waits_for_the_answer_of_its_node(net: Net) ->
 
 def test_calls_with_other_limits_outlive_the_one_that_leaves_a_silent_node(net: Net) -> None:
     link = net.connect("abc")
-    calls = [begin(link, 0.99), begin(link, 1.99, changes=True), begin(link, 0.99, hold_seconds=2), begin(link, 3)]
+    calls = [begin(link, 0.99), begin(link, 1.99, kind=Kind.ONCE), begin(link, 0.99, hold=2), begin(link, 3)]
     first, _, held, long = net.requests()
     assert first.socket.writes == 3  # the greeting, the first call, and the others
     for seconds, ended in ((1.48, 0), (0.03, 1), (0.97, 1), (0.03, 2), (0.9, 2)):
@@ -301,18 +297,18 @@ def test_calls_with_other_limits_outlive_the_one_that_leaves_a_silent_node(net: 
         sent.answer(b"late")
     assert [*map(outcome, calls)] == [NotAvailable, OutcomeUnknown, b"late", b"late"]
     assert link.sockets() == net.sockets[1:]
-    assert link.connected
+    assert bool(link.router.own(""))
 
 
 @pytest.mark.parametrize("end", ["silence", "refusal", "break"])
 def test_calls_that_follow_another_stay_on_its_connection_and_speak_for_each_other(net: Net, end: str) -> None:
     link = net.connect("ab")
-    link.begin(first := Call(Future(), TargetGroup(), "X", 1, (), False, is_long_poll=True))
+    link.begin(first := Call(Future(), TargetGroup(), "X", 1, (), Kind.POLL))
     net.request().answer(b"")
-    quiet, plain = begin(link, 0.99, follows=first, hold_seconds=1), begin(link, 2.5)
+    quiet, plain = begin(link, 0.99, kind=Kind.POLL, on=first.session, hold=1), begin(link, 2.5)
     sent, other = net.requests(2)
     for follows, answer in ((first, b""), (first, paxos.Overloaded("no sign of life")), (None, b"")):
-        begin(link, follows=follows)
+        begin(link, kind=Kind.POLL, on=follows and follows.session)
         net.request().answer(answer)
         net.advance(0.1)
     if end == "silence":
@@ -325,14 +321,14 @@ def test_calls_that_follow_another_stay_on_its_connection_and_speak_for_each_oth
     if end != "silence":
         sent.socket.abort() if end == "break" else sent.answer(NotAvailable("no leader"))
     assert (net.requests(0.03), outcome(quiet)) == ([], NotAvailable)
-    assert outcome(begin(link, follows=first)) == NotAvailable
+    assert outcome(begin(link, kind=Kind.POLL, on=first.session)) == NotAvailable
 
 
 @pytest.mark.parametrize(
-    "reply", [[2], [2, b"", 1, 1, 1], b"ab", PaxosError("odd"), AccessDenied("the user is gone")], ids=repr
+    "reply", [[2], [2, b"", 9], [2, b"", 0, b""], b"ab", PaxosError("odd"), AccessDenied("the user is gone")], ids=repr
 )
 def test_nothing_counts_after_a_reply_that_belongs_to_no_call(net: Net, reply: object) -> None:
-    done = begin(net.connect(), changes=True)
+    done = begin(net.connect(), kind=Kind.ONCE)
     (sent := net.request()).socket.reply(reply, [sent.number, b"ok"])
     net.advance()
     assert f"call: {reply if type(reply) is AccessDenied else 'this is not a node'}" in str(done.exception(0))
@@ -341,7 +337,7 @@ def test_nothing_counts_after_a_reply_that_belongs_to_no_call(net: Net, reply: o
 def test_a_refused_write_is_not_repeated_on_a_connection_that_has_just_ended(net: Net) -> None:
     link = net.connect("abc")
     begin(link)
-    done = begin(link, changes=True)
+    done = begin(link, kind=Kind.ONCE)
     read, write = net.requests(2)
     read.answer(NotAvailable("no leader"))
     net.request().socket.reply(paxos.Overloaded("too many clients"))
@@ -353,17 +349,19 @@ def test_a_refused_write_is_not_repeated_on_a_connection_that_has_just_ended(net
 
 def test_a_call_that_cannot_be_sent_fails_alone(net: Net) -> None:
     link = net.connect()
-    calls = [begin(link, "1"), begin(link, args=(None,)), Future(), Future()]
-    link.post(Mock(side_effect=TypeError), calls[2])
-    link.collector.collect("bad", calls[3], Mock(side_effect=TypeError))
+    with pytest.raises(TypeError, match="timeout='1'"):
+        begin(link, "1")
+    calls = [begin(link, args=(None,)), Future(), Future()]
+    link.post(Mock(side_effect=TypeError), calls[1])
+    link.collector.collect("bad", calls[2], Mock(side_effect=TypeError))
     link.collector.collect("good", Future(), lambda: begin(link))
     net.request()
-    assert [*map(outcome, calls)] == [TypeError] * 4
+    assert [*map(outcome, calls)] == [TypeError] * 3
 
 
 def test_a_handle_keeps_the_first_group_that_has_answered_it(net: Net) -> None:
     link, group, later = net.connect(), TargetGroup("g"), TargetGroup("g")
-    for id_, word in ((0, b"g"), (7, b"g"), (8, b"g\x007"), (7, b"g\x007")):
+    for id_, word in ((0, b"g"), (7, b"g"), (8, b"g 7"), (7, b"g 7")):
         begin(link, group=group)
         sent = net.request()
         assert sent.group == word
@@ -374,14 +372,14 @@ def test_a_handle_keeps_the_first_group_that_has_answered_it(net: Net) -> None:
     calls = [
         begin(link, group=group),
         begin(link, moves=0),
-        begin(link, moves=0, changes=True),
+        begin(link, moves=0, kind=Kind.ONCE),
         begin(link, group=later),
     ]
     net.request().answer(None, 9)
     assert [*map(outcome, calls)] == [paxos.UnknownGroup, NotAvailable, OutcomeUnknown, None]
-    for each, expected in ((group, ("g\x007", 0)), (TargetGroup("g"), ("g\x009", 1))):
+    for each, expected in ((group, (7, 0)), (TargetGroup("g"), (9, 1))):
         later.pass_on([each])
-        assert (each.wire_name, each.moves) == expected
+        assert (each.id, each.moves) == expected
 
 
 # -- the end
@@ -390,7 +388,7 @@ def test_a_handle_keeps_the_first_group_that_has_answered_it(net: Net) -> None:
 def test_close_ends_all_that_a_link_has_begun(net: Net) -> None:
     link, woken = net.connect("ab"), Mock()
     net.nodes["a"] = DOWN
-    calls = [begin(link), begin(link, changes=True)]
+    calls = [begin(link), begin(link, kind=Kind.ONCE)]
     net.advance()
     net.inside(link.separate_link).end()
     calls.append(begin(net.inside(link.separate_link)))
@@ -410,7 +408,7 @@ def test_close_ends_all_that_a_link_has_begun(net: Net) -> None:
 
     link.collector.collect("kind", Future(), woken)
     link.end()
-    assert (woken.call_count, link.connected, any(each.open for each in net.sockets)) == (3, False, False)
+    assert (woken.call_count, bool(link.router.own("")), any(each.open for each in net.sockets)) == (3, False, False)
     net.run_until_complete(closed())
     assert [*map(outcome, calls)] == [NotAvailable, OutcomeUnknown, NotAvailable, NodeClosed, NotAvailable]
     net.advance(0.05)

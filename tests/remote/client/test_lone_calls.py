@@ -11,10 +11,14 @@ from hypothesis import strategies as st
 
 import paxos
 from paxos.machine.calls import WITHHELD_MARK
-from paxos.remote.client import link, writes
-from paxos.remote.rpc._packing import packed, time_limits
+from paxos.remote.client import writes
+from paxos.remote.client._session import Call, ClientSession
+from paxos.remote.client.connection import NodeConnection
+from paxos.remote.client.failures import Kind
+from paxos.remote.client.handles import TargetGroup
+from paxos.remote.rpc._packing import RequestHeader, header_text, packed
 from paxos.remote.rpc.replies import NAME
-from paxos.remote.server import repeated_writes, server
+from paxos.remote.server import repeated_writes
 from paxos.testing import SimCluster, simulate
 from paxos.typed._calls import first_without_head
 from tests.support.two_releases import modules
@@ -49,7 +53,7 @@ async def warm_client(world: SimCluster) -> Any:
 async def raw_batch(client: Any, expiry: int, value: bytes, machine: object = "") -> Any:
     reply = asyncio.get_running_loop().create_future()
     args: Any = expiry, machine, "", NAME.pack(bytes(16), 0, 0), value
-    client._link.begin(link.Call(reply, link.TargetGroup(), "BATCH", 5, args, True))
+    client._link.begin(Call(reply, TargetGroup(), "BATCH", 5, args, Kind.ONCE))
     return await reply
 
 
@@ -94,7 +98,7 @@ async def test_a_lone_call_binds_a_new_handle_and_reaches_no_later_group(world: 
         return group.read(Till.share(1)) if reads else group.execute(Till.add(0))
 
     assert await call(handle) == 1
-    assert handle._calls._target.bound
+    assert handle._calls._target.id
     await world.node(1).drop_group("g")
     await world.node(1).create_group("g", kind="till")
     assert client._link.collector.expects_lone_call()
@@ -114,12 +118,15 @@ def test_a_lone_read_leaves_a_node_whose_class_hides_a_value(name: str) -> None:
         group = client.group(name) if name else client
         while not client._link.collector.expects_lone_call():
             await group.read(new["M"].get("absent"))
+        sent: list[Any] = []
         with (
             patch.object(writes, "run_call", side_effect=AssertionError("the read is not alone")),
-            patch.object(link.Wire, "send", autospec=True, side_effect=link.Wire.send) as send,
+            patch.object(
+                NodeConnection, "send", lambda own, call: (sent.append((own, call)), ClientSession.send(own, call))
+            ),
         ):
             (outcome,) = await asyncio.gather(group.read(new["M"].get(key)), return_exceptions=True)
-        return outcome, [each.args[0].node_id for each in send.call_args_list if each.args[1].name == "READ"]
+        return outcome, [own.node_id for own, call in sent if call.name == "READ"]
 
     async def main() -> None:
         await world.settle()
@@ -166,19 +173,11 @@ async def test_an_earlier_answer_lets_no_call_go_alone(world: SimCluster) -> Non
 @GROUPS
 @simulate(Till, **TILLS)
 async def test_a_lost_answer_is_fetched_again(world: SimCluster, name: str, key: str | None) -> None:
-    _, group = await warm_group(world, name)
-    lost: list[bytes] = []
-    send = server._Reply._send
-
-    def lose_first(reply: Any, data: bytes) -> None:
-        if not lost:
-            lost.append(data)
-            reply._connection.transport.abort()
-        send(reply, data)
-
-    with patch.object(server._Reply, "_send", lose_first):
+    client, group = await warm_group(world, name)
+    own = client._link.router.own("")
+    with patch.object(own, "buffer_updated", lambda _: own.transport.abort()):
         assert await group.execute(Till.add(2), key=key) == 3
-    assert lost
+    assert not own.open
     assert await group.read(Till.share(1)) == 3
 
 
@@ -230,7 +229,7 @@ async def test_a_far_expiry_is_refused_after_a_near_one(world: SimCluster, expir
 @simulate(Till, **QUIET)
 async def test_a_malformed_batch_is_refused(world: SimCluster, args: tuple[Any, ...]) -> None:
     client, reply = await warm_client(world), asyncio.get_running_loop().create_future()
-    client._link.begin(link.Call(reply, link.TargetGroup(), args[0], 5, (soon(world), "", "", *args[1:]), True))
+    client._link.begin(Call(reply, TargetGroup(), args[0], 5, (soon(world), "", "", *args[1:]), Kind.ONCE))
     with pytest.raises(paxos.PaxosError, match="a batch needs"):
         await reply
 
@@ -264,5 +263,5 @@ def test_a_number_is_sent_in_decimal(number: int) -> None:
 
 @given(st.floats(0, 1e8) | st.just(float("inf")), st.floats(-1, 1e8))
 def test_time_limits_are_sent_in_milliseconds(timeout: float, more: float) -> None:
-    sent = [*map(float, time_limits(timeout, more).split(b" "))]
-    assert sent == pytest.approx([timeout, more], abs=0.000501, rel=0)
+    sent = RequestHeader(header_text(timeout, more))
+    assert [sent.timeout, sent.extension] == pytest.approx([timeout, more], abs=0.000501, rel=0)

@@ -4,21 +4,26 @@ import asyncio
 import itertools
 import time
 from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock, Mock, patch
+from unittest.mock import patch
 
+import msgspec
 import pytest
 
 import paxos
 from kv_certificates import certificate
 from nodes import DEADLINE, Cluster, story
+from paxos.errors import NotHere
 from paxos.recipes import Effect, Lock, Outbox, run_outbox
-from paxos.remote.client.routes import Routes
+from paxos.remote.client.handles import TargetGroup
 from paxos.remote.rpc.addresses import objection_to
+from paxos.remote.rpc.cluster_identity import Identity
 from paxos.remote.rpc.rpcs import Place
 from paxos.testing import SimCluster
 from ports import free_port
+from scripted_nodes import DOWN, Net, outcome
 
 pytestmark = pytest.mark.slow
 
@@ -100,7 +105,7 @@ def test_groups_on_all_nodes_need_one_connection() -> None:
         client = await cluster.connect()
         group = await client.create_group("a", kind="till")
         assert await group.execute(Till.add()) == 1
-        assert (cluster.connections.hits["connections"], client._link.routes) == (1, None)
+        assert (cluster.connections.hits["connections"], client._link.router.route("a").place) == (1, None)
 
     simulate(main, nodes=3)
 
@@ -145,7 +150,7 @@ def test_a_name_leads_to_its_new_group_and_each_wait_ends() -> None:
 @pytest.mark.long
 def test_a_busy_client_finds_the_leader_and_outlives_its_given_node() -> None:
     async def main(cluster: SimCluster[Any]) -> None:
-        group = await (await cluster.connect(1)).create_group("a", kind="till", voters=[2, 3, 4])
+        group = await (client := await cluster.connect(1)).create_group("a", kind="till", voters=[2, 3, 4])
         await group.execute(Till.add())
         await cluster.crash(1)
         for _ in range(2):
@@ -154,7 +159,8 @@ def test_a_busy_client_finds_the_leader_and_outlives_its_given_node() -> None:
                 await asyncio.sleep(0.1)
             leader = await group.leader()
             assert leader is not None
-            assert (await group.status()).node_id == leader.node_id
+            route = client._link.router.route("a")
+            assert (route.leader or route.own).node_id == leader.node_id
             await cluster.crash(leader.node_id)
             await group.execute(Till.add())
             await cluster.start(leader.node_id)
@@ -173,7 +179,7 @@ def test_nodes_that_fall_silent_together_cost_one_timeout() -> None:
             await client.admin.set_voters(f"at {node}", [2, 3, node], timeout=60)
             groups.append(group)
         for node in 4, 5:
-            client._link.wires()[node].transport.silence()
+            client._link.dialer.by_node()[node].transport.silence()
             await cluster.crash(node)
         with pytest.raises(paxos.NotAvailable, match="has not answered"):
             await groups[0].read(Till.get())
@@ -296,7 +302,7 @@ async def test_only_the_expected_node_gets_the_password(tmp_path: Path) -> None:
                     with pytest.raises(paxos.NotAvailable) as raised:
                         await client.group("a").read(Till.get(), timeout=0.3)
                     error = str(raised.value)
-                assert named == wrong or named not in client._link.failures.reasons
+                assert named == wrong or named not in client._link.dialer.reasons
         # A given address works whatever the node names. A wildcard stands for the host in cluster=.
         for given, named in (([first, second], wrong), ([first], second.replace("127.0.0.1", "0.0.0.0"))):
             cluster.nodes[2]._runtime.cluster.locator.serve_at(named)
@@ -331,56 +337,49 @@ async def test_threads_get_a_direct_connection_to_a_learned_node(tmp_path: Path)
         await cluster.stop()
 
 
-GROUP: Any = Mock(wire_name="a")
+def located(net: Net, given: str, place: Place) -> Future[Any]:
+    """Lets the first node send a read of a group on, with this answer to LOCATE. Node a has the id 1, and so on."""
+    net.connect(given)
+    net.nodes = {node: Identity("first", 1, node_id=id_) for id_, node in enumerate("abcd", 1)}
+    net.group(TargetGroup("g")).read(done := Future[Any](), [b"q"], True, "linearizable", None, 2, None, False)
+    net.request().answer(NotHere("elsewhere"))
+    net.request().answer(msgspec.json.encode(place))
+    return done
 
 
-def scripted_link(given: str, place: Place, *connected: int) -> Any:
-    """Returns a link that was given the address of node 1, and can make no further connection."""
-    wires = {node: Mock(node_id=node, address=given, retired=False) for node in (1, *connected)}
-    link = Mock(loop=asyncio.get_running_loop(), wire=wires[1], wires=wires.copy, addresses=[given], closed=False)
-    link.locate, link.reach, link.credentials.tls_ca = AsyncMock(return_value=place), AsyncMock(return_value=None), None
-    return link
+def test_a_client_goes_to_the_best_node_of_a_group_and_after_a_refusal_to_the_next(net: Net) -> None:
+    done = located(net, "abc", place := Place([3, 2]))
+    for node, answer in ("c", paxos.NotAvailable("no leader")), ("b", b"ok"):
+        sent = net.request()
+        assert (sent.name, sent.socket.node) == ("READ", node)
+        sent.answer(answer)
+        for sent in net.requests():
+            sent.answer(msgspec.json.encode(place))
+    assert outcome(done) == b"ok"
 
 
-@pytest.mark.parametrize(("given", "everywhere", "node"), [("a:1", False, 2), ("a:1", True, 1), ("unix:s", False, 1)])
-@story
-async def test_a_client_leaves_its_node_only_to_spread_the_load(given: str, everywhere: bool, node: int) -> None:
-    link = scripted_link(given, Place([2, 1, 3], {}, everywhere), 2)
-    routes = Routes(link, False)
-    routes._search_soon(route := routes._route(GROUP))
-    await routes._searches[route]
-    link.loop = Mock(time=lambda: route.renew_at - 1)
-    assert routes.wire_of(GROUP, 1000) is link.wires()[node]
-    link.loop.call_soon_threadsafe.assert_not_called()
-    assert routes.avoid(GROUP, link.wire) == 3
+def test_a_client_dials_only_new_and_safe_addresses(net: Net) -> None:
+    located(net, "a", Place([2, 3, 4, 5], {2: "a:1", 3: "127.0.0.1:1", 4: "d:1"}))
+    assert (net.request().args, [node for node, _ in net.dialled]) == ([b"TAG"], ["a", "d"])
 
 
-@story
-async def test_a_client_dials_only_new_and_safe_addresses() -> None:
-    addresses = {2: "127.0.0.1:1", 3: "10.0.0.3:1", 4: "127.0.0.1:4"}
-    link = scripted_link("127.0.0.1:1", Place([2, 3, 4, 5], addresses))
-    routes = Routes(link, False)
-    assert await routes._choose_wire(routes._route(GROUP)) is None
-    link.reach.assert_called_once_with("127.0.0.1:4", 4)
+def test_a_call_that_has_timed_out_is_not_sent_later(net: Net) -> None:
+    done = located(net, "a", Place([2], {2: "b:1"}))
+    net.request().socket.abort()
+    net.nodes["b"] = DOWN
+    net.advance(2.1)
+    net.nodes["b"] = Identity("first", 1, node_id=2)
+    assert (outcome(done), "READ" in [sent.name for sent in net.requests(5)]) == (paxos.NotAvailable, False)
 
 
-@story
-async def test_a_call_that_has_timed_out_is_not_sent_later() -> None:
-    link = scripted_link("a:1", Place())
-    link.wire, link.failures.denied = None, set()
-    routes, calls = Routes(link, False), [Mock(group=GROUP, until=until) for until in (1, 3)]
-    for call in calls:
-        routes.send(call, 1)
-    routes.end_late(2)
-    assert (routes.waiting(), [call.end.call_count for call in calls]) == (calls[1:], [1, 0])
-    assert not routes._is_denied(routes._route(GROUP))
-    await asyncio.wait(routes.end())
-
-
-@story
-async def test_the_nodes_take_turns_in_saying_where_a_group_is() -> None:
-    routes = Routes(scripted_link("a:1", Place(), 2), False)
-    assert await routes._choose_wire(route := routes._route(GROUP)) is not await routes._choose_wire(route)
+def test_the_nodes_take_turns_in_saying_where_a_group_is(net: Net) -> None:
+    located(net, "abc", Place([4], {4: "d:1"}))
+    net.nodes["d"], asked = DOWN, set()
+    for _ in range(15):
+        for sent in net.requests(0.1):
+            asked.add(sent.socket.node)
+            sent.answer(msgspec.json.encode(Place([4], {4: "d:1"})))
+    assert asked >= {*"abc"}
 
 
 def test_a_client_asks_on_if_a_node_that_is_cut_off_lacks_an_address() -> None:

@@ -12,7 +12,7 @@ from paxos.errors import NodeClosed, NotAvailable
 from paxos.group.events.cursors import cursor_text, origin_of
 from paxos.group.events.feed import FEED_BYTES, Feed
 from paxos.remote.client import events as subscribing
-from paxos.remote.client.link import TargetGroup
+from paxos.remote.client.handles import TargetGroup
 from paxos.remote.rpc.events import Added, FeedUpdate, Request, Update, read_request
 from scripted_nodes import RESTORED, Net, Sent
 
@@ -45,11 +45,11 @@ def test_feeds_share_calls_but_only_within_one_group(net: Net) -> None:
     net.connect()
     targets = [
         TargetGroup("g"),
-        TargetGroup("g", 1),
+        TargetGroup("g", moves=1),
         TargetGroup("h"),
-        TargetGroup("g\x001"),
-        TargetGroup("g\x002"),
-        TargetGroup("g\x001", 1),
+        TargetGroup("g", 1),
+        TargetGroup("g", 2),
+        TargetGroup("g", 1, 1),
     ]
     feeds = [subscribe(net, target) for target in targets]
     sent = net.requests()

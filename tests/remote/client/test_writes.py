@@ -11,8 +11,9 @@ import paxos
 from paxos.api.waiting import ThreadWaiter
 from paxos.errors import Applied, InvalidValue, NotAvailable, OutcomeUnknown, PaxosError, ValueTooLarge
 from paxos.group.tasks.completion import NotRun
+from paxos.group.tasks.verdict import Verdict, judged
 from paxos.remote.client import remote, writes
-from paxos.remote.client.link import TargetGroup
+from paxos.remote.client.handles import TargetGroup
 from paxos.remote.client.remote import RemoteGroup, RemoteNode
 from paxos.remote.rpc.replies import LIMITS, NAME, Raised
 from scripted_nodes import RESTORED, Net, Sent, outcome
@@ -55,11 +56,6 @@ def values_in(sent: Sent) -> list[bytes]:
     return values
 
 
-def in_doubt(first: Sent) -> list[bytes]:
-    """Returns the arguments of an attempt that follows one with an unknown outcome."""
-    return [first.args[0] + b" begun", *first.args[1:]]
-
-
 def echo(sent: Sent) -> None:
     sent.answer([limits(), *values_in(sent)])
 
@@ -72,7 +68,7 @@ def group(net: Net) -> RemoteGroup:
 
 def test_each_difference_keeps_calls_apart(net: Net) -> None:
     link, usual = net.connect(), {"group": TargetGroup("g"), "form": None, "owner": Echo, "timeout": 1.0, "machine": ""}
-    others = [{"group": TargetGroup(word)} for word in ("h", "g\x001", "g\x002")]
+    others = [{"group": TargetGroup(*each)} for each in (("h", 0), ("g", 1), ("g", 2))]
     others += [{"owner": paxos.Replicated}, {"machine": 0}]
     for begin, own, more in (
         (writes.execute, {"value": b"v", "key": None}, [{"key": b"k"}, {"owner": None}]),
@@ -113,7 +109,7 @@ def test_each_part_of_a_divided_batch_meets_a_broken_connection(
     assert len({sent.args[3] for sent in first}) == len(lengths)
     first[0].socket.abort()
     again = net.requests(0.01)
-    assert sorted(sent.args for sent in again) == sorted(map(in_doubt, first))
+    assert sorted(sent.args for sent in again) == sorted(sent.args for sent in first)
     for sent in again[::-1]:
         echo(sent)
     assert [*map(outcome, calls)] == values
@@ -139,12 +135,12 @@ def test_a_patient_call_outlives_a_hasty_one_in_the_same_fault(
     short, long = net.requests(1.001)
     assert (short.timeout, long.timeout) == (1, 2)
     short.answer(fault("late"))
-    long.answer(fault("late"))
-    args = in_doubt(long) if fault is OutcomeUnknown else long.args
+    long.answer(fault("late") if fault is OutcomeUnknown else judged(fault("late"), Verdict.AGAIN))
+    begun = fault is OutcomeUnknown
     for pause, timeout, takes in ((0.005, 4, 1.9), (0.01, 4, 2.1), (0.02, 6.964, 0)):
         sent = net.request(pause)
-        assert (sent.timeout, sent.args[0]) == (timeout, args[0])
-        args = in_doubt(long)
+        assert (sent.timeout, sent.args[0], sent.header.begun) == (timeout, long.args[0], begun)
+        begun = True
         net.advance(takes)
         sent.answer(OutcomeUnknown("late")) if takes else echo(sent)
     assert (outcome(hasty), outcome(patient)) == (fault, b"b")
@@ -189,10 +185,10 @@ def test_the_expiry_counts_on_from_the_last_reply(
 def test_a_refused_batch_asks_for_new_limits_once(net: Net, group: RemoteGroup, keys: bool, refusal: type) -> None:
     calls = execute(group, b"a", b"b", keys=keys)
     tell_limits(net)
-    net.request().answer(refusal("old limits"))
+    net.request().answer(judged(refusal("old limits"), Verdict.RENEW))
     tell_limits(net, 1000, 1)
     one, other = net.requests()
-    one.answer(refusal("again"))
+    one.answer(judged(refusal("again"), Verdict.RENEW))
     echo(other)
     assert ([*map(outcome, calls)], net.requests(1)) == ([refusal, b"b"], [])
 
@@ -310,10 +306,10 @@ def test_new_handles_look_for_the_next_group_within_their_own_time(net: Net) -> 
     last.answer(paxos.UnknownGroup("dropped"))  # the client keeps what it has learned meanwhile
     echo(net.request())
     assert [*map(outcome, calls)] == [NotAvailable, b"a", b"a"]
-    assert [each.wire_name for each in handles] == ["g", "g", "g\x002", "g\x002"]
-    for each in (TargetGroup("g\x002"), TargetGroup("g\x001"), handles[3]):
+    assert [each.id for each in handles] == [0, 0, 2, 2]
+    for each in (TargetGroup("g", 2), TargetGroup("g", 1), handles[3]):
         execute(net.group(each), b"a")
-    assert [(sent.group, sent.name) for sent in net.requests()] == [(b"g\x002", "BATCH"), (b"g\x001", "LIMITS")]
+    assert [(sent.group, sent.name) for sent in net.requests()] == [(b"g 2", "BATCH"), (b"g 1", "LIMITS")]
     execute(net.group(handles[3]), b"a")
     assert net.request().name == "BATCH"
 
@@ -323,10 +319,10 @@ def test_the_exception_of_a_query_counts_only_for_the_group_of_its_handle(net: N
     writes.read(net.connect(), done := Future(), handle := TargetGroup("g"), b"q", None, Echo, "stale", "", 0.1, "")
     sent = net.request()
     net.advance(0.2)
-    handle.bind(int(meanwhile))
+    handle.id = int(meanwhile)
     sent.answer(Raised.of(KeyError()), 2)
-    assert (outcome(done), handle.wire_name) == (("waits", "g\x001") if meanwhile else (KeyError, "g\x002"))
-    assert [(each.group, each.timeout) for each in net.requests()] == [(b"g\x001", 0)] * meanwhile
+    assert (outcome(done), handle.id) == (("waits", 1) if meanwhile else (KeyError, 2))
+    assert [(each.group, each.timeout) for each in net.requests()] == [(b"g 1", 0)] * meanwhile
 
 
 CALLS = {
@@ -462,7 +458,7 @@ def test_a_mixed_batch_in_doubt_stays_whole(net: Net, group: RemoteGroup, keys: 
     tell_limits(net)
     (first := net.request()).socket.abort()
     (second,) = net.requests(1.1)
-    assert second.args == in_doubt(first)
+    assert (second.args, second.header.begun) == (first.args, True)
     second.answer(paxos.Overloaded("full"))
     (third,) = net.requests(0.1)
     assert values_in(third) == [b"9"], "nobody waits for the other call (rule 64)"

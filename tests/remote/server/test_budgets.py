@@ -19,8 +19,10 @@ from paxos.errors import ValueTooLarge
 from paxos.group.tasks.retry import Retry
 from paxos.kv import KvServer
 from paxos.kv.connection import Clients
+from paxos.remote.client._session import ClientSession
+from paxos.remote.client.connection import NodeConnection
 from paxos.remote.rpc.events import Added, Request
-from paxos.remote.server import budgets, bursts, server
+from paxos.remote.server import _dispatch, budgets, bursts, server
 
 pytestmark = pytest.mark.slow
 
@@ -46,8 +48,8 @@ class Large(paxos.StateMachine):
 
 @pytest.fixture(autouse=True)
 def small_budgets(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server, "_REPLY_BYTES", 500_000)
-    monkeypatch.setattr(server, "_RESULT_BYTES", 2_000_000)
+    monkeypatch.setattr(_dispatch, "REPLY_BYTES", 500_000)
+    monkeypatch.setattr(_dispatch, "RESULT_BYTES", 2_000_000)
     monkeypatch.setattr(Large, "reads", 0)
 
 
@@ -118,7 +120,7 @@ async def test_one_call_cannot_ask_for_more_than_the_budget(threads: bool, tmp_p
 
 @story
 async def test_calls_that_cannot_end_are_not_all_taken(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server, "_CALL_BYTES", 20_000)
+    monkeypatch.setattr(_dispatch, "CALL_BYTES", 20_000)
     async with serving(tmp_path, False, nodes=3) as (port, client, sock):
         await asyncio.get_running_loop().sock_sendall(sock, reads(100, "", "linearizable"))
         await until(lambda: any(len(one._todo) > 80 and not one._reading for one in port.connections))
@@ -184,7 +186,7 @@ def test_connections_leave_room_for_others_and_for_operators(tmp_path: Path, mon
             each.close()
         await until(lambda: ports.budgets.connections.used == 3)
         writer.write(call)
-        assert await reader.readexactly(15) == b"*2\r\n:1\r\n$100000"
+        assert (await reader.readuntil(b"$100000")).endswith(b"*5\r\n:1\r\n$100000")
 
     with_ports(tmp_path, body)
 
@@ -421,18 +423,22 @@ def test_local_replies_count_while_they_wait(tmp_path: Path, monkeypatch: pytest
 
 def test_a_refused_retry_has_an_unknown_outcome(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def body(ports: Ports) -> None:
-        def lose_reply(reply: Any, data: bytes) -> None:
-            if LARGE in data:  # so the value was applied
+        def lose_reply(own: NodeConnection, size: int) -> None:
+            data = bytes(own.get_buffer(-1)[:size])
+            if not refused and LARGE[:100] in data:  # so the value was applied
                 ports.budgets.connections.resize(2)
                 ports.budgets.connections.add(budgets.Share(), 2)
-                reply._connection.transport.abort()
-            refused.append(b"connections that this node allows" in data)
-            send(reply, data)
+                refused.append(False)
+                own.transport.abort()
+                return
+            if refused:
+                refused.append(b"connections that this node allows" in data)
+            ClientSession.buffer_updated(own, size)
 
         refused: list[bool] = []
-        send, client = server._Reply._send, await ports.client("a")
+        client = await ports.client("a")
         await client.execute(b"x", timeout=DEADLINE)
-        monkeypatch.setattr(server._Reply, "_send", lose_reply)
+        monkeypatch.setattr(NodeConnection, "buffer_updated", lose_reply)
         call = asyncio.ensure_future(client.execute(b"x", timeout=DEADLINE))
         await until(lambda: sum(refused) > 1)
         after = Retry.after  # the next refusal is the last one

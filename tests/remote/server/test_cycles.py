@@ -23,8 +23,9 @@ from nodes import DEADLINE, Journal, book
 from paxos.config import parse_address
 from paxos.kv import KvServer, KvStateMachine
 from paxos.recipes import Dict, Lock, LockBusy, Queue
+from paxos.remote.rpc.replies import VERSION
 from paxos.remote.rpc.rpcs import RPCS
-from paxos.remote.server import server
+from paxos.remote.server import handlers
 from paxos.remote.server.budgets import budgets_of
 from process_cluster import wait_until
 
@@ -131,7 +132,7 @@ def test_an_rpc_leaves_no_cycle(site: Site, name: str) -> None:
 
     def call() -> None:
         with wire(site.at, site.authority) as ask:
-            _, reply = ask("CALL", 1, "", name, DEADLINE, json.dumps(arguments))
+            _, reply, *_ = ask("CALL", 1, "", name, DEADLINE, json.dumps(arguments))
             if "known" in arguments:  # the node holds this call
                 ask("CALL", 2, "", name, DEADLINE, b'{"known":[%b]}' % reply)
             ask("CALL", 3, "none", name, 0.01, json.dumps(arguments))
@@ -203,7 +204,7 @@ USES: dict[str, Callable[[Any], object]] = {
 
 
 def test_each_call_of_the_server_is_tried() -> None:
-    assert {name.decode() for name in server._CALLS} <= {*RPCS, *" ".join(USES).split()}
+    assert {name.decode() for name in handlers.CALLS} <= {*RPCS, *" ".join(USES).split()}
 
 
 @pytest.mark.parametrize("use", USES)
@@ -221,9 +222,9 @@ def test_a_call_of_a_client_leaves_no_cycle(site: Site, use: str) -> None:
 def test_a_backup_for_a_client_leaves_no_cycle(site: Site, words: tuple[str, ...]) -> None:
     def back_up() -> None:
         with wire(site.at) as ask:
-            _, part = ask("CALL", 1, "", "BACKUP", DEADLINE, DEADLINE, *words)
+            _, part, *_ = ask("CALL", 1, "", "BACKUP", DEADLINE, DEADLINE, *words)
             while part and not isinstance(part, hiredis.ReplyError):
-                _, part = ask("CALL", 1, "", "BACKUP", DEADLINE, DEADLINE, "NEXT")
+                _, part, *_ = ask("CALL", 1, "", "BACKUP", DEADLINE, DEADLINE, "NEXT")
             assert bool(part) == (words == ("BEGIN",)), "the group of bytes has no checkpoints"
         wait_until(
             lambda: not any(each.name.startswith("paxos-backup") for each in threading.enumerate()),
@@ -241,7 +242,7 @@ def test_a_connection_leaves_no_cycle(tmp_path: Path, tls: bool) -> None:
             with contextlib.suppress(ConnectionError):
                 silent.recv(100)
         with wire(site.at, site.authority) as ask:
-            ask("CALL", 1, "", "HELLO", DEADLINE, server.VERSION)
+            ask("CALL", 1, "", "HELLO", DEADLINE, VERSION)
             ask("CALL", 2, "", "AUTH", DEADLINE, "nobody", "wrong")
             ask("CALL", 3, "g", "PROPOSE", DEADLINE, "", "", "no command")
             ask("CALL", 4, "b", "PROPOSE", DEADLINE, "", "", "value", waits=False)

@@ -38,7 +38,7 @@ class Site(ExitStack):
 
     def leave(self, user: str, *calls: tuple[Any, ...]) -> bytes:
         """Begins calls without a time limit, and disconnects. Returns the replies that have come at once."""
-        commands = [("AUTH", user, user), *[("CALL", 1, *call[:2], "inf 1", *call[2:]) for call in calls], ("PING",)]
+        commands = [("AUTH", user, user), *[("CALL", 1, *call[:2], "inf x1", *call[2:]) for call in calls], ("PING",)]
         with socket.create_connection(parse_address(self.at), DEADLINE) as sock:
             sock.sendall(b"".join(map(hiredis.pack_command, commands)))
             replies = b""

@@ -22,7 +22,7 @@ from paxos.recipes import Dict
 from paxos.remote.rpc.events import Added, Request
 from paxos.remote.rpc.replies import Outcomes
 from paxos.remote.rpc.rpcs import RPCS
-from paxos.remote.server import server
+from paxos.remote.server import handlers
 from paxos.remote.server.endpoint import ServeGate
 from paxos.remote.server.permits import error_without_data
 
@@ -78,7 +78,8 @@ class Wire:
         if call in RPCS:
             known = ARGUMENTS | ({"kind": "ADD"} if call == "CHANGEMEMBERS" else {}) | given
             words = (json.dumps({name: known[name] for name in RPCS[call].arguments}),)
-        return str(self.ask("CALL", 1, group, call, DEADLINE, *words)[1])
+        name, _, id_ = group.partition("\0")
+        return str(self.ask("CALL", 1, name, call, f"{DEADLINE} g{id_ or 0}", *words)[1])
 
 
 class Site(ExitStack):
@@ -110,7 +111,7 @@ def site(tmp_path: Path) -> Iterator[Site]:
 
 def test_no_call_reaches_a_foreign_group(site: Site) -> None:
     """Tries all rows of the table, so also those that are added later."""
-    calls = {name.decode() for name in server._CALLS} - {"PING", "AUTH"}
+    calls = {name.decode() for name in handlers.CALLS} - {"PING", "AUTH"}
     shared = set(
         [
             "HELLO",

@@ -20,7 +20,7 @@ from paxos.cli import main
 from paxos.kv import KvStateMachine
 from paxos.recipes import Dict
 from paxos.remote.rpc import rights
-from paxos.remote.server import budgets, endpoint, server, tls_transport, unauthenticated
+from paxos.remote.server import budgets, endpoint, handlers, tls_transport, unauthenticated
 from ports import free_port
 
 pytestmark = pytest.mark.slow
@@ -83,9 +83,9 @@ def until_closed(sock: socket.socket) -> bytes:
 def test_each_call_and_command_needs_its_right() -> None:
     """Tries all rows of the tables, so also those that are added later."""
     known = {*endpoint.ServeGate.port.rights, rights.ANY_USER, rights.EVERYBODY}
-    assert {call.right for call in server._CALLS.values()} <= known
+    assert {call.right for call in handlers.CALLS.values()} <= known
     admin = {name for name, right in endpoint.ServeGate.port.rights.items() if "admin" in right.categories.split()}
-    assert {call.right for call in server._CALLS.values()} - admin == rights.FOR_PROGRAMS
+    assert {call.right for call in handlers.CALLS.values()} - admin == rights.FOR_PROGRAMS
     harmless = {
         b"HELLO",
         b"READY",
@@ -107,7 +107,7 @@ def test_each_call_and_command_needs_its_right() -> None:
         b"SETREPLICAS PLANMOVES MOVEGROUPS UNUSEDDATA DROPDATA TABLESLEFT "
         b"NEXTFAILURE RESUME SETVOTERS SKIP TRANSFER TRANSFERALL UPGRADE OVERVIEW".split()
     )
-    calls = set(server._CALLS) - {b"PING", b"AUTH"}
+    calls = set(handlers.CALLS) - {b"PING", b"AUTH"}
     writes = calls - harmless - admin - {b"READ", b"EVENTS"}
     allowed = {
         "": set(), "keyless": harmless - {b"WAITING", b"LOCATE"}, "reader": harmless | {b"READ", b"EVENTS"},
