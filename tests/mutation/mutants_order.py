@@ -65,6 +65,14 @@ ORDER: Final = (
         hunt=_CANCELLED + "test_callers_that_cancel_and_retry_do_not_keep_a_group_overloaded",
     ),
     Mutant(
+        "client-withdraws-nothing",
+        "91: a node runs the queued calls that the callers of a client have cancelled",
+        "remote/server/handlers.py:_withdraw",
+        "attempt.is_withdrawn = True",
+        "pass",
+        hunt=_CANCELLED + "test_callers_that_cancel_and_retry_do_not_keep_a_group_overloaded",
+    ),
+    Mutant(
         "idle-copies-share-an-id",
         "98: a client keeps its id after a long pause",
         "group/calls/_caller.pyx:retire_if_copied",

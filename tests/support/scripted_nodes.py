@@ -75,6 +75,8 @@ class Socket:
                 self.probes.append(round(self.net.time() - START_SECONDS, 3))
                 if self.node not in self.net.silent:
                     self.reply([PROBE_ID, int(self.node not in self.net.cut_off)])
+            elif name == b"WITHDRAW":
+                self.net.withdrawn.append(int(args[0]))
             elif name != b"HELLO" or greeting is None:
                 header = RequestHeader(text)
                 group += b" %d" % header.group_id if header.group_id else b""
@@ -117,6 +119,8 @@ class Net(asyncio.BaseEventLoop):
         self.handshake = 0.0
         self.sockets: list[Socket] = []
         self.sent: list[Sent] = []
+        #: The numbers of the requests that the client has withdrawn.
+        self.withdrawn: list[int] = []
         self.failures: list[object] = []
         self.set_exception_handler(lambda _, context: self.failures.append(context))
 

@@ -171,6 +171,9 @@ cdef class FirstWrite:
     def done(self):
         return False                # even a cancelled call needs its answer, because later writes wait for it
 
+    def is_cancelled(self):
+        return self.calls.done()
+
     def set_result(self, reply, /):
         if not FirstWrite.ends_with(self, reply):
             self.resume().set_result(reply)

@@ -49,6 +49,7 @@ cdef class Call:
     cdef readonly bint changes, begun, at_leader, refused
     cdef readonly int tries
     cdef object number                  # on `session`
+    cdef Session withdrawn_on           # whose node knows that the callers have cancelled
     cdef Py_ssize_t window_bytes        # what the call takes of WRITE_WINDOW_BYTES while it is in flight
 
     def __init__(self, completion, group, str name, timeout, tuple arguments, kind, moves=None, double extension=0, way=OWN,
@@ -352,10 +353,19 @@ cdef class ClientSession(ProcessBound):
                 self.fail(call, Failure.LATE, why)
             elif is_silent or (call.at_leader and not call.changes and waited >= max(call.timeout / 2, hand_over)):
                 self.on_failure(call, Failure.SILENT, "it has fallen silent")   # the own node needs no Python at the leader
+            elif call.extension and call.withdrawn_on is not self and self.open:
+                self.withdraw_if_cancelled(call)
         if self.queued:
             self.check_queued(now, grace)
         if self.retired and not self.calls:
             self.end()
+
+    cdef withdraw_if_cancelled(self, Call call):
+        """Lets the node drop an attempt that still waits in its queue. The attempt gets its answer in any case (rule 91)."""
+        is_cancelled = getattr(call.completion, "is_cancelled", None)
+        if is_cancelled is not None and is_cancelled():
+            call.withdrawn_on = self
+            self.write(packed((b"CALL", 1 + PROBE_ID, b"", b"WITHDRAW", b"1", call.number)))
 
     cdef double deadline(self, Call call) noexcept:
         """Progress restarts the library's own timeouts, but never a caller's timeout."""

@@ -86,6 +86,13 @@ def _each_alone(calls: CallList, indexes: Iterable[int]) -> list[CallList]:
     return parts
 
 
+class _AttemptReply(Future[Any]):
+    """The completion of an attempt. Its session withdraws the attempt when ``is_cancelled`` returns True."""
+
+    def __init__(self, is_cancelled: Callable[[], bool]) -> None:
+        self.is_cancelled = is_cancelled
+
+
 class _ClientWrite(RetriedWrite):
     """A batch that a client sends, in the event loop of the link. ``args`` name the state machine and the ``owners``."""
 
@@ -194,7 +201,7 @@ class _ClientWrite(RetriedWrite):
         return note_limits(self.link, self.group, answer, begun, self.moves).limits, answer[1:]
 
     def attempt(self, values: list[bytes], keys: list[bytes] | None) -> Awaitable[list[object]]:
-        reply, now, has_begun = Future[Any](), self.now(), self.is_rest or self.retry.doubt
+        reply, now, has_begun = _AttemptReply(self.is_cancelled), self.now(), self.is_rest or self.retry.doubt
         head = reply, self.group, self._args, self.ticket, keys, values, self.expiry, self.moves
         self.link.begin(batch_call(*head, *self._times(now), min(self.deadlines) - now, self.is_mixed, has_begun))
         return self.results_of(reply, now)

@@ -54,6 +54,7 @@ class ServedCall:
     group: Final[GroupRuntime | None]
     advanced_at: float  # of an attempt with an extension: when it last made progress
     applied: int  # the last instance of the group at the last check for progress
+    is_withdrawn: bool  # whether the client has said that its callers have cancelled
 
     def start(self, group: GroupRuntime, reply: Completion, timeout: float) -> None:
         """Runs the handler. ``reply`` is this object, or passes the outcome to it."""

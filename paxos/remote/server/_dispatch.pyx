@@ -128,6 +128,7 @@ cdef class ServedCall:
     cdef readonly bytes number
     cdef public double advanced_at
     cdef public object applied
+    cdef public bint is_withdrawn
     cdef list args                      # None after the end
     cdef object run, reference, __weakref__
     cdef Py_ssize_t cost
@@ -336,7 +337,7 @@ cdef class Dispatcher:
             if not self.signs.attempts:
                 self.signs.start()
             call.advanced_at = self.server.loop.time()
-            self.signs.attempts.append(call)
+            self.signs.attempts[call.number] = call
         # A share outlasts its connections. It must not hold a huge name, or a call, which keeps the node alive.
         share.burst[call.args[GROUP][:300]] = partial(_has_ended, ref(call))
         if len(share.burst) >= BURST_GROUPS:

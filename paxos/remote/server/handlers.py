@@ -140,6 +140,12 @@ def _ping(call: ServedCall, group: GroupRuntime, reply: Completion, timeout: flo
         reply.set_result(node_tag(call.connection.identity().cluster_token, group.node_id) if asks else None)
 
 
+def _withdraw(call: ServedCall, group: GroupRuntime, reply: Completion, timeout: float, number: bytes) -> None:
+    if (attempt := call.connection.signs.attempts.get(number)) is not None:
+        attempt.is_withdrawn = True
+    reply.set_result(None)
+
+
 def _auth(
     call: ServedCall, group: GroupRuntime, reply: Completion, timeout: float, name: bytes, password: bytes
 ) -> None:
@@ -150,6 +156,7 @@ def _auth(
 
 CALLS: Final[dict[bytes, Handler]] = {
     b"PING": Handler(EVERYBODY, _ping),
+    b"WITHDRAW": Handler(EVERYBODY, _withdraw),  # it concerns only the calls of its own connection
     b"AUTH": Handler(EVERYBODY, _auth),
     b"HELLO": Handler(ANY_USER, _hello),
     b"PROPOSE": Handler(WRITE, _propose),

@@ -23,8 +23,8 @@ class LifeSigns:
 
     def __init__(self, loop: asyncio.AbstractEventLoop, node: NodeRuntime, send: Callable[[bytes], None]) -> None:
         self._loop, self._node, self._send = loop, node, send
-        #: The calls with an extension. `_tick` is scheduled while this is not empty.
-        self.attempts: list[ServedCall] = []
+        #: The calls with an extension, by their numbers. `_tick` is scheduled while this is not empty.
+        self.attempts: dict[bytes, ServedCall] = {}
         self._next_at = math.inf  # no signs before HELLO: clients such as redis-cli would mistake one for a reply
         self._received: int | None = None  # the bytes from other nodes at the last check
 
@@ -45,21 +45,21 @@ class LifeSigns:
 
     def close(self) -> None:
         """Stops polling the attempts when the connection ends, because ``done`` would then take them off the user's budget."""
-        self.attempts = []
+        self.attempts = {}
         self._send = lambda number: None  # ends the cycle of references
 
     def _tick(self) -> None:
         now = self._loop.time()
-        attempts, self.attempts = [attempt for attempt in self.attempts if not attempt.done()], []
+        attempts, self.attempts = [attempt for attempt in self.attempts.values() if not attempt.done()], {}
         for attempt in attempts:
             # A refusal at the limit goes first.
             if now > attempt.advanced_at + (attempt.header.timeout or _MIXED_BATCH_SECONDS) + SIGN_EVERY_SECONDS:
                 self._send(attempt.number)
             else:
-                self.attempts.append(attempt)
+                self.attempts[attempt.number] = attempt
         if self.attempts:
             self._loop.call_later(SIGN_EVERY_SECONDS, self._tick)
-            self._node.tasks.background.soon(partial(self._send_sign_if_advanced, self.attempts[:], now))
+            self._node.tasks.background.soon(partial(self._send_sign_if_advanced, [*self.attempts.values()], now))
 
     def _send_sign_if_advanced(self, attempts: list[ServedCall], now: float) -> None:
         """Runs on the applying thread, and needs a reply from the native thread. So no sign is sent if either thread hangs."""

@@ -100,7 +100,7 @@ def begin_batch(
         sender, reply, [*values], requests, into, name, quota_id, int(expiry), timeout, more, call.header.begun
     )
     if not batch.attempt(FURTHEST_EXPIRY_NS):
-        run_call(batch.check_and_send(partial(call.connection.admit, group, into, classes)), reply)
+        run_call(batch.check_and_send(call, partial(call.connection.admit, group, into, classes)), reply)
 
 
 def abandon(
@@ -142,7 +142,7 @@ class _Batch(ClientBatch):
         run_call(write.outcomes(), self.reply)
         return first
 
-    async def check_and_send(self, admit: Admit) -> Outcomes:
+    async def check_and_send(self, call: ServedCall, admit: Admit) -> Outcomes:
         """If one value is bad, none is proposed, and the reply has the error of each."""
         values, refusals = self._validated(admit)
         if refusals:
@@ -154,7 +154,7 @@ class _Batch(ClientBatch):
         if self.keys:  # the client may have the limits of another node. The calls that do not fit come back as its rest
             size, count = self.sender.client_limits
             values = values[: cuts(values, size, count, size)[0]]
-        outcomes = await _ServedWrite(self, values).outcomes()
+        outcomes = await _ServedWrite(self, values, call).outcomes()
         outcomes += [NotRun()] * (len(self.values) - len(values))
         return outcomes
 
@@ -181,11 +181,11 @@ class _ServedWrite(NodeWrite):
     While the group has a leader, they may exceed the timeout. Otherwise a client would resend a value that a slow link delays.
     """
 
-    def __init__(self, batch: _Batch, values: list[bytes]) -> None:
+    def __init__(self, batch: _Batch, values: list[bytes], served: ServedCall | None = None) -> None:
         sender, keys = batch.sender, batch.keys and batch.keys[: len(values)]
         call = OneCall(batch.reply, (batch.arrived_at + nanoseconds(batch.timeout)) / 1e9, values, keys)
         super().__init__(sender.node, sender.group, sender.watcher, call, batch.machine, is_ordered=False)
-        self._batch, self.user, self.may_renew = batch, batch.user, False
+        self._batch, self._served, self.user, self.may_renew = batch, served, batch.user, False
         # A mixed batch has the timeout 0, because only the client knows which of its calls are due first. So
         # the batch is not repeated here, and never waits in the admission queue.
         self._is_hasty = not batch.timeout
@@ -233,6 +233,9 @@ class _ServedWrite(NodeWrite):
     def name(self) -> tuple[bytes, int, int]:
         assert self._batch.name is not None
         return self._batch.name
+
+    def is_cancelled(self) -> bool:
+        return (self._served is not None and self._served.is_withdrawn) or super().is_cancelled()
 
     def _more(self) -> float:
         return self._batch.more if self.group.leadership.leader_id else 0

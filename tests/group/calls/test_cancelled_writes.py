@@ -156,7 +156,7 @@ def test_cancellations_do_not_stall_the_other_requests_of_a_busy_worker(how: str
     play(story, how)
 
 
-@pytest.mark.parametrize("how", ["node", "node, keys"])
+@everywhere
 def test_callers_that_cancel_and_retry_do_not_keep_a_group_overloaded(how: str) -> None:
     """The group can do 50 calls a second. 150 callers give up after a second, and call again at once."""
 
@@ -179,8 +179,7 @@ def test_callers_that_cancel_and_retry_do_not_keep_a_group_overloaded(how: str) 
     play(story, how)
 
 
-@pytest.mark.parametrize("how", ["node"])
-def test_one_cancelled_call_lets_only_a_few_others_pass_the_queue(how: str) -> None:
+def test_one_cancelled_call_lets_only_a_few_others_pass_the_queue() -> None:
     async def story(scene: Scene) -> None:
         await scene.together(20, 0.02)  # the node learns the cost
         calls = []
@@ -195,7 +194,7 @@ def test_one_cancelled_call_lets_only_a_few_others_pass_the_queue(how: str) -> N
         assert (kinds(ended).keys(), ended[148].number + 1 in order) == ({"result"}, False)
         assert 0 < sum(number > ended[148].number for number in order[: order.index(ended[148].number)]) <= 10
 
-    play(story, how)
+    play(story, "node")
 
 
 class Gated(paxos.StateMachine):

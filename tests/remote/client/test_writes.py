@@ -414,6 +414,28 @@ def test_a_write_whose_limits_arrive_long_after_its_deadline_is_refused(
     assert net.request().name == "BATCH", "the next write needs no request for the limits"
 
 
+@KEYS
+@pytest.mark.parametrize("in_doubt", [False, True])
+def test_an_attempt_is_withdrawn_once_when_all_its_callers_have_cancelled_unless_it_is_in_doubt(
+    net: Net, group: RemoteGroup, keys: bool, in_doubt: bool
+) -> None:
+    for is_first in True, False:  # the second batch needs no request for the limits
+        calls = execute(group, b"a", b"b", keys=keys)
+        if is_first:
+            tell_limits(net)
+        if in_doubt:
+            net.request().answer(OutcomeUnknown("late"))
+        (sent,) = net.requests(0.01)
+        for call in calls:
+            assert not net.withdrawn
+            call.cancel()
+            net.advance(0.2)
+        assert net.withdrawn == [sent.number] * (not in_doubt)
+        sent.answer(paxos.Refused("cancelled"))
+        net.withdrawn.clear()
+        assert not net.requests(1)
+
+
 def test_only_a_slow_attempt_doubles_the_timeout(net: Net, group: RemoteGroup) -> None:
     execute(group, b"a", timeout=100)
     tell_limits(net)
