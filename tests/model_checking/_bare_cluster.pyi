@@ -202,8 +202,11 @@ class BareCluster:
     def seal(self, node: int) -> None:
         """The node logs its watermark."""
 
-    def crash(self, node: int, *, keep: int = 0) -> None:
-        """The node restarts from its durable records, and ``keep`` more. Its log has lost all that a checkpoint replaces."""
+    def crash(self, node: int, *, keep: int = 0, boot_ms: int = 0) -> None:
+        """The node restarts from its durable records, and ``keep`` more. Its log has lost all that a checkpoint replaces.
+
+        Its machine needs ``boot_ms`` for a restart. Then its clock shows the same times as before the crash.
+        """
 
     def wipe(self, node: int, *, runs_on: bool = False) -> None:
         """The node starts as a new incarnation, on an empty disk.

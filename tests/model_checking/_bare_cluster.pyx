@@ -121,6 +121,7 @@ cdef class Node:
     cdef uint32_t losses            # of its disk
     cdef uint32_t starts            # on its present disk
     cdef int drift                  # -1: its clock is slow; 1: it is fast
+    cdef int64_t set_back           # its clock, by all its restarts
     cdef list disk                  # the durable records
     cdef list unsynced
     cdef list held                  # the letters that wait for records
@@ -431,7 +432,7 @@ cdef class BareCluster:
         own.own_lo, old.own_lo = old.own_lo, own.own_lo
 
     cdef inline int64_t _clock(self, Node n):
-        return self.now + n.drift * (self.now // DRIFT_DIVISOR)
+        return self.now + n.drift * (self.now // DRIFT_DIVISOR) - n.set_back
 
     cdef inline int64_t _reading(self, Node n):
         return n.paused_at or self._clock(n)
@@ -979,8 +980,11 @@ cdef class BareCluster:
         replica_seal(n.core)
         self._finish(n)
 
-    def crash(self, uint32_t node, *, uint32_t keep=0):
+    def crash(self, uint32_t node, *, uint32_t keep=0, uint32_t boot_ms=0):
         cdef Node n = self._node(node)
+        if boot_ms:
+            self._pass(<int64_t>boot_ms * MS)
+            n.set_back += <int64_t>boot_ms * MS
         self._persist(n, min(keep, len(n.unsynced)))
         self._start(n)
 

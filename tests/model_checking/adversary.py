@@ -258,32 +258,67 @@ class Adversary:
 
     def _bypass(self, holder: Node) -> None:
         """The others try to choose values without a holder, at once and at the last moment of its share."""
-        leader, how = self._leader_of(holder), self._dice.choice(["stay", "hand over", "resign", "crash", "rival"])
-        if how == "rival":
-            leader = self._any((each for each in self._leaders() if each is not leader), leader)
-        others = set(leader.members) - {str(holder.id)} or {str(leader.id)}
+        first = self._leader_of(holder)
+        others = set(first.members) - {str(holder.id)} or {str(first.id)}
+        self._move("repeat", first.id, "ask_share", age=self._dice.randint(0, 4))
+        leader = self._change_leader(first, others)
+        self._talk_calmly(leader, others)
         for node in self._nodes:
-            self._move("resume", node.id)
-            if str(node.id) in others and not node.leads and (how != "rival" or self._chance(0.5)):
-                self._move("sync", node.id)
-                self._catch_up(node, leader)
-        self._move("repeat", leader.id, "ask_share", age=self._dice.randint(0, 4))
-        if how == "hand over":
-            self._work_calmly(leader, others)
-            successor = self._any((each for each in self._nodes if each not in (leader, holder)), leader)
-            self._move("transfer", leader.id, successor.id)
-            leader = successor
-        elif how in ("resign", "crash"):
-            self._move(how, leader.id)
-            self._move("stand", leader.id)
+            if node.paused:
+                self._move("resume", node.id)
+        self._move("wait", 1)  # a new leader counts from its next reading of the clock
         for _ in range(2):
-            self._talk_calmly(leader, others)
             self._move("write", leader.id)
             for _ in range(1 + leader.extending):
                 self._work_calmly(leader, others)
             self._move("near_end", holder.id)
-            self._move("connect", leader.id, _text(others))  # its timers would let it step down
-            self._move("tick", leader.id)
+            self._work_calmly(leader, others)
+        self._move(
+            "wait", 2010 if leader.awaits_holders else 60
+        )  # now the share has ended, and nothing may bring it back
+        self._work_calmly(leader, others)
+        if self._chance(0.5):
+            self._move("lease", leader.id, 2000, shared=True)
+            self._work_calmly(leader, others)
+            self._catch_up(holder, leader)
+            self._move("write", leader.id)
+            self._work_calmly(leader, others)
+        elif first is not leader:
+            self._move("connect", first.id, str(holder.id))
+            for _ in range(2):
+                self._move("talk", f"{first.id}{holder.id}", lose=NEWS, shield=True)
+                self._move("wait", 1)
+
+    def _change_leader(self, leader: Node, voters: set[str]) -> Node:
+        """Lets some voters get another ballot, in one of all ways, or keep the old one. Returns its leader."""
+        how = self._dice.choice(["stay", "transfer", "resign", "crash", "elect", "elect"])
+        others = [node for node in self._nodes if str(node.id) in voters and node is not leader]
+        other = self._any((node for node in others if node.leads or node.paused), self._any(others, leader))
+        for node in others if not other.leads else ():
+            self._move("sync", node.id)
+            self._catch_up(node, leader)
+        if how == "stay":
+            return leader
+        if how in ("resign", "crash"):
+            self._move(how, leader.id)
+            self._move("stand", leader.id)
+            return leader
+        if how == "transfer" and not other.leads:
+            self._work_calmly(leader, voters)
+            self._move("transfer", leader.id, other.id)
+            self._move("talk", _text(voters))
+            return other
+        for node in others:
+            self._move("outwait", node.id)
+        voters.discard(str(leader.id))
+        if other.leads:  # a rival asks for promises again
+            self._move("connect", other.id, _text(voters))
+            self._move("talk", f"{other.id}{_text(voters)}", lose="learn,learned", shield=True)
+            self._move("tick", other.id)
+            self._move("talk", f"{other.id}{_text(voters)}", lose="learn,learned", shield=True)
+        else:
+            self._move("stand", other.id, above=max(node.promised[0] for node in self._nodes))
+        return other
 
     def _work_calmly(self, leader: Node, hearers: set[str]) -> None:
         self._move("connect", leader.id, _text(hearers) or str(leader.id))
@@ -616,6 +651,10 @@ class Adversary:
         for _ in range(self._dice.randint(1, 2)):
             self._move("wait", self._dice.choice([30, 30, 150]))
             self._work_calmly(leader, hearers)
+        if self._chance(0.3):  # the shares are younger than the grants, so they outlast the leader's lease
+            self._move("wait", self._dice.choice([100, 300]))
+            self._move("connect", leader.id, leader.members)
+            self._move("talk", f"{leader.id}{self._node().id}", lose="reply", shield=True)
         if self._chance(0.2):  # the leader goes on before it answers
             self._move("write", leader.id)
             self._talk_calmly(leader, self._hearers(leader))
@@ -636,14 +675,21 @@ class Adversary:
             self._move("talk", f"{leader.id}{leader.members}", lose="heartbeat,learn", shield=True)
         self._move("wait", 1)
         self._move("drop")
-        if how in ("resign", "crash"):
-            self._move(how, node.id)
+        if how == "resign":
+            self._move("resign", node.id)
+        elif how == "crash":
+            self._move("crash", node.id, boot_ms=self._dice.choice([0, 150]))
+            self._move("connect", leader.id, leader.members)
+            self._move("talk", f"{leader.id}{leader.members}", lose="ask_share", shield=True)
+            self._catch_up(node, leader)
         elif how == "lease":
             self._move("lease", leader.id, self._dice.choice([0, 200, 2000]), shared=self._chance(0.5))
         elif how == "change":
             self._ask_for_change(leader)
         if how != "lag":
-            self._move("talk", f"{leader.id}{leader.members}", lose=self._dice.choice(["", "heartbeat,learn"]), shield=True)
+            self._move(
+                "talk", f"{leader.id}{leader.members}", lose=self._dice.choice(["", "heartbeat,learn"]), shield=True
+            )
         if self._chance(0.5):
             self._share()
         self._move("repeat", leader.id, "ask_share", age=self._dice.randint(0, 4))
@@ -653,7 +699,7 @@ class Adversary:
 
     def _pause(self) -> None:
         """A node goes on with an old reading of its clock."""
-        node = self._any((each for each in self._nodes if each.paused and self._chance(0.7)), self._leader())
+        node = self._any((each for each in self._nodes if each.paused and self._chance(0.7)), self._caller())
         self._move("resume" if node.paused else "pause", node.id)
         self._move("wait", self._dice.choice([1, 150, 400]))
 

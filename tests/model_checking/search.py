@@ -111,7 +111,11 @@ def _shares(cluster: BareCluster) -> Iterator[Hashable]:
     for node in cluster.nodes:
         if cluster.holds_share(node):
             leader = cluster.nodes[node.promised[1] - 1]
-            rivals = tuple((each.established, each.extending, each.ballot > node.promised) for each in _leaders(cluster) if each is not leader)
+            rivals = tuple(
+                (each.established, each.extending, each.ballot > node.promised)
+                for each in _leaders(cluster)
+                if each is not leader
+            )
             yield (
                 leader.leads and leader.ballot == node.promised, leader.awaits_holders, leader.paused, leader.version > 1,
                 cluster.holds_lease(leader), node.chosen < cluster.chosen, bool(node.open_votes), rivals,

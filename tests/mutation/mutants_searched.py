@@ -8,6 +8,24 @@ __all__ = ["SEARCH"]
 
 SEARCH: Final[tuple[Mutant, ...]] = (
     Mutant(
+        "heartbeat-is-compared-by-its-round",
+        "20: a voter confirms a read for a deposed leader whose ballot has the same round as its promise",
+        "_core.pyx:_receive_heartbeat",
+        "ballot_compare(&body.ballot, &r.promised) < 0",
+        "body.ballot.round < r.promised.round",
+        3,
+        hunt="search",
+    ),
+    Mutant(
+        "question-is-compared-by-its-round",
+        "20: a question confirms itself although its voter has promised a higher ballot of the same round",
+        "native/protocol/_read_index.pyx:_confirms_itself",
+        "ballot_compare(&body.promised, &r.ballot) > 0",
+        "body.promised.round > r.ballot.round",
+        3,
+        hunt="search",
+    ),
+    Mutant(
         "promise-count-survives-its-attempt",
         "4: the reports of an earlier attempt count for the promise of the next one",
         "native/protocol/_election.pyx:_begin_attempt",

@@ -39,6 +39,8 @@ cdef int64_t shares_lease(const Replica *r, uint64_t *need) noexcept nogil:
         return 0
     if r.chosen < r.share_index:
         return 0                    # the leader has not waited for this node at those instances
+    if not votes(r):
+        return 0                    # it has lost its vote since it asked, and no leader waits for it
     # Instances are chosen in order, so the values behind a gap do not count.
     while (s := slot_of(<Replica *>r, need[0])) != NULL and ballot_compare(&s.ballot, &r.share_ballot) == 0:
         if s.value.kind in (VALUE_CHANGE, VALUE_LEADER):
@@ -104,7 +106,7 @@ cdef uint32_t shares_due(Replica *r) noexcept nogil:
             r.asking &= ~bit(i)     # it may have stalled the writes since, and would stall them again
         elif r.now > r.holders[i].arrived and r.known[i] >= r.holders[i].end:       # a voter that lags gets no share
             due |= bit(i)
-    due &= r.asking & r.members.voters
+    due &= r.asking
     if due and is_shared(r) and r.now < leadership_lease(r) and r.chosen > r.takeover_end and r.chosen >= membership_settled(r):
         return due
     return 0
@@ -121,6 +123,8 @@ cdef void shares_give(Replica *r, uint32_t index) noexcept nogil:
 cdef int64_t shares_wait(Replica *r, const Slot *s) noexcept nogil:
     cdef uint32_t i, missing = voters_at(&r.members, s.instance) & ~s.acks & ~bit(r.self)
     cdef int64_t since = 0
+    if not votes(r):
+        return INT64_MAX            # a newer table has arrived, which does not name the voters of `s`. This leader steps down
     if r.inherited_at <= r.quorum_at:
         r.inherited_at = r.now
     for i in range(r.members.count):
