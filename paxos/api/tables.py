@@ -128,7 +128,7 @@ class _Pages:
 
     def __init__(self, tables: _Common, name: str, after: Any, limit: int | None, **bounds: Any) -> None:
         self._tables, self._name, self._table = tables, name, tables._table_of(name)
-        self._bounds, self._limit, self._fetch = bounds, limit, _Pages._at_moment
+        self._bounds, self._limit = bounds, limit
         self._moment: Moment = None
         self._has_ended, self._last = False, list[Any]()
         if isinstance(after, Row):
@@ -152,13 +152,7 @@ class _Pages:
     async def __anext__(self) -> list[Row]:
         if self._has_ended:
             raise StopAsyncIteration
-        try:
-            rows = await self._fetch(self)
-        except VersionRefused:
-            if self._moment is not None:
-                raise
-            self._fetch = _Pages._from_older_node
-            rows = await self._fetch(self)
+        rows = await self._at_moment()
         self._has_ended, self._limit = self._moment is None, self._limit and self._limit - len(rows)
         if rows:
             self._pass(rows[-1])
@@ -181,12 +175,6 @@ class _Pages:
         if learned:
             reader.known = encoding_of(tables._machine_class, learned, reader.keys), learned
         return reader.rows(recorded, stored) if stored else [Row(self._table, *each) for each in found]
-
-    async def _from_older_node(self) -> list[Row]:
-        """A node of release 0.2 has no pins, and marks the end with an empty page."""
-        found = await self._tables._find("page", self._name, self._bounds, self._limit or MOST_PAGE_ROWS)
-        self._moment = None if len(found) in (0, self._limit) else b""
-        return [Row(self._table, *each) for each in found]
 
 
 class Tables(_Common):

@@ -258,13 +258,6 @@ def get(machine: object, table: str, index: str, key: Any, lenient: bool) -> Fou
     return key, None if why else part.get(key), row_checksum(data), index_key, why
 
 
-def page(machine: object, table: str, index: str, bounds: dict[str, Any], limit: int, lenient: bool) -> list[Found]:
-    """For the callers of release 0.2. Enums come by name, because such a scan may have begun at a node of that release."""
-    part, limit = _table(machine, table), min(limit, MOST_PAGE_ROWS)
-    stored, _ = stored_page(part.sorted_by(index), bounds, part.present(index), limit, PAGE_BYTES, by_name=True)
-    return part.decoded(index, stored, lenient)
-
-
 def page_at(
     machine: Any, table: str, index: str, bounds: dict[str, Any], limit: int | None, moment: Moment, encoding: bytes,
     last: list[Any], lenient: bool,
@@ -357,7 +350,7 @@ def add_table_calls(owner: type) -> dict[str, Callable[..., Any]]:
     # Unlike the arguments of commands, a row may have subclasses.
     for_rows, for_import = CallCodec(rules.results, MOST_ROW_LEVELS), CallCodec(rules.results, _MOST_PAGE_LEVELS)
     raises = RowChanged, *_MISTAKES
-    queries = QueryMethod(get), QueryMethod(page), QueryMethod(page_at), QueryMethod(count)
+    queries = QueryMethod(get), QueryMethod(page_at), QueryMethod(count)
     for each in (*queries, CommandMethod(change, raises), CommandMethod(load, raises)):
         name = BUILT_IN_MARK.decode() + each.function.__name__
         method_class, calls, makes = (

@@ -7,8 +7,7 @@ import pytest
 
 import paxos
 from paxos.testing import SimCluster
-from paxos.typed.declarations import rules_of
-from paxos.typed.table_calls import PAGE_BYTES, add_table_calls
+from paxos.typed.table_calls import PAGE_BYTES
 from paxos.typed.tables import pins
 from two_releases import module
 
@@ -176,17 +175,6 @@ def test_too_many_scans_end_the_one_that_has_waited_longest(monkeypatch: pytest.
 
     monkeypatch.setattr(pins, "MOST_PINS", 3)
     simulate(story)
-
-
-def test_the_call_of_the_last_release_gives_whole_pages_in_its_own_order() -> None:
-    async def story(cluster: SimCluster) -> None:
-        tables = (await cluster.connect()).tables(Blog)
-        assert [row.key for row in await tables.page("posts", limit=7)] == KEYS["posts"][:7]
-        assert [row.key async for row in tables.scan("by_level")] == sorted(range(COUNT), key=lambda at: -(at % 3))
-
-    add_table_calls(older := release())
-    del rules_of(older).queries.built_in["@page_at"]
-    simulate(story, older)
 
 
 def test_a_scan_does_not_begin_at_a_node_that_lags(monkeypatch: pytest.MonkeyPatch) -> None:

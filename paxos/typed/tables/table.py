@@ -268,7 +268,7 @@ class _Range[T]:
 
 def stored_page(
     mapping: SortedMapping[Any, Any], bounds: dict[str, Any], rows: list[Rows], most_rows: int, most_bytes: int, *,
-    by_name: bool = False, after_row: bytes | None = None,
+    after_row: bytes | None = None,
 ) -> tuple[list[bytes], bool]:  # fmt: skip
     """Returns the first rows of a range, each as its entry (if any), its key and its bytes. Also says whether more follow.
 
@@ -276,8 +276,6 @@ def stored_page(
     ``after_row`` is the encoded key of that row of a unique index, where new time zone rules can give two rows one key.
     """
     view = mapping.keys(**{name: each for name, each in bounds.items() if name != "after"})
-    if by_name:
-        view._order = None
     if "after" in bounds:
         first, end = mapping._span(bounds["after"])
         view._follow(*(first, end) if after_row is None else (first + after_row, first + after_row + b"\0"))

@@ -3,7 +3,6 @@
 import asyncio
 from typing import Any
 
-import msgspec
 import pytest
 
 import paxos
@@ -11,7 +10,6 @@ from failing import Sum
 from paxos.group.system.group_names import ANY_NAME_FORMAT
 from paxos.group.system.records import CreateGroup
 from paxos.native.engine import formats
-from paxos.remote.rpc.rpcs import Rpc
 from paxos.testing import SimCluster
 
 NEW = "team \N{PINK HEART}"
@@ -108,28 +106,5 @@ def test_an_existing_group_with_new_characters_is_replayed_used_and_dropped(
         assert await formats_of(sim) == {formats.OLDEST_FORMAT}
 
     monkeypatch.setattr(formats, "NEWEST_FORMAT", formats.OLDEST_FORMAT)
-    with SimCluster(Sum, kinds=KINDS) as sim:
-        sim.run(story())
-
-
-def parse_as_format_5_did(rpc: Rpc, data: bytes) -> dict[str, Any]:
-    fields = msgspec.defstruct("Arguments", rpc.arguments.items(), forbid_unknown_fields=True)
-    try:
-        return msgspec.structs.asdict(msgspec.json.decode(data, type=fields))
-    except msgspec.DecodeError as error:
-        raise paxos.ConfigError(f"the arguments {data!r:.300} are not valid: {error}") from None
-
-
-def test_a_client_does_not_let_an_old_node_propose_new_characters(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def story() -> None:
-        client = await sim.connect()
-        await (await client.create_group(NEW, kind="sum")).execute(b"3")
-        monkeypatch.setattr(Rpc, "parse", parse_as_format_5_did)
-        assert await (await client.create_group(NEW, kind="sum")).execute(b"4") == 7
-        await client.create_group("東京", kind="sum")
-        with pytest.raises(paxos.ConfigError, match=r"its name .*U\+1FA77.*paxos admin upgrade"):
-            await client.create_group(NEW + "2", kind="sum")
-        assert [group.name for group in await client.groups()] == [NEW, "東京"]
-
     with SimCluster(Sum, kinds=KINDS) as sim:
         sim.run(story())
