@@ -49,7 +49,7 @@ cdef class Call:
     cdef readonly bint changes, begun, at_leader, refused
     cdef readonly int tries
     cdef object number                  # on `session`
-    cdef Session withdrawn_on           # whose node knows that the callers have cancelled
+    cdef ClientSession withdrawn_on     # whose node knows that the callers have cancelled
     cdef Py_ssize_t window_bytes        # what the call takes of WRITE_WINDOW_BYTES while it is in flight
 
     def __init__(self, completion, group, str name, timeout, tuple arguments, kind, moves=None, double extension=0, way=OWN,
