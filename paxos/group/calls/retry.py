@@ -353,7 +353,8 @@ class RetriedWrite(ABC):
         self._end_failed([None if has_keys and isinstance(each, stays) else each for each in errors.values()])
         if not self.left:
             return None
-        return judged(errors[self.left[0]], Verdict.UNKNOWN if stays is OutcomeUnknown else Verdict.RENEW)
+        error: BaseException = errors[self.left[0]]
+        return judged(error, Verdict.UNKNOWN if stays is OutcomeUnknown else Verdict.RENEW)
 
     # -- new batches
 

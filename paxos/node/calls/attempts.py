@@ -10,6 +10,7 @@ a fingerprint of each value, which shows a key that is used for another value; s
 
 import hashlib
 from collections.abc import Awaitable, Callable, Sequence
+from itertools import repeat
 from typing import Any, Final, NamedTuple
 
 from paxos.errors import (
@@ -201,7 +202,8 @@ class NodeWrite(RetriedWrite):
 
     def attempt(self, values: list[bytes], keys: list[Any] | None) -> Awaitable[list[object]]:
         if keys:
-            chunk = keyed_chunk(self.group, self.machine, *self.expiry, self.user, keys, values)
+            lifetime_start, expiry = self.expiry
+            chunk = keyed_chunk(self.group, self.machine, lifetime_start, expiry, self.user, keys, values)
         elif len(values) == 1:  # a single value goes inside the record
             chunk = [Calls(0, self.machine, 0, *self.name(), self.expiry.expiry, values[0]).encode()]
         else:
@@ -241,7 +243,7 @@ class NodeWrite(RetriedWrite):
             text = f"the group has answered {answer.code.name}, so it has no outcome for the call"
             raise judged(OutcomeUnknown(text), Verdict.FINAL)
         if answer.code is not AnswerCode.DONE:
-            raise PartialOutcome(SOME_FAILED, list(map(_outcome, results, keys or [None] * len(results), strict=True)))
+            raise PartialOutcome(SOME_FAILED, list(map(_outcome, results, keys or repeat(None), strict=False)))
         return results
 
     async def abandon(self, key: bytes) -> bool:

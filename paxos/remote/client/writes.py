@@ -127,10 +127,8 @@ class _ClientWrite(RetriedWrite):
     def verdict(self, error: BaseException) -> Verdict:
         if self.moves is not None and self.moves != self.link.cluster_identity.moves:
             return Verdict.FINAL
-        if self._was_cut_short and isinstance(
-            error, NotAvailable | Overloaded
-        ):  # other calls of the batch have more time
-            return Verdict.AGAIN
+        if self._was_cut_short and isinstance(error, NotAvailable | Overloaded):
+            return Verdict.AGAIN  # other calls of the batch have more time
         return Verdict.RENEW if isinstance(error, ValueTooLarge) else verdict_of(error)
 
     async def choose_expiry(self) -> int:
@@ -158,9 +156,8 @@ class _ClientWrite(RetriedWrite):
 
     def set_exception(self, error: BaseException, /) -> None:
         """Resends the calls of unbound handles if their group was dropped: a new group may have the name (rule 42)."""
-        if isinstance(error, UnknownGroup) and (
-            name := self.calls.name
-        ):  # a refusal, so nothing was executed (rule 18)
+        name = self.calls.name
+        if name and isinstance(error, UnknownGroup):  # a refusal, so nothing was executed (rule 18)
             self.link.known.forget(name, self.group)
             if self.group.id:  # otherwise the node has already looked the name up in the first group
                 if self.now() < self.retry.until:

@@ -42,6 +42,7 @@ from paxos.group.system.caller_table import MAX_EXPIRY_NS, MOST_VALUES, client_n
 from paxos.group.tasks.completion import Completion, NotRun, cuts, nanoseconds
 from paxos.group.tasks.runner import Future, run_call
 from paxos.group.tasks.verdict import Verdict, judged
+from paxos.machine.calls import Request
 from paxos.node.calls.attempts import NO_MAJORITY, Expiry, NodeWrite
 from paxos.node.calls.execute import HEAD_BYTES, KEYED_HEAD_BYTES, checked, sender_of
 from paxos.remote.rpc.replies import LIMITS, NAME, Outcomes
@@ -85,8 +86,9 @@ def begin_batch(
 ) -> None:  # fmt: skip
     """Executes values. ``identity`` is their name, or their keys."""
     user, more, into = call.connection.user, call.header.extension, machine_of(group, machine, classes, values)
-    name, requests, quota_id = None, None, 0
-    if type(identity) is bytes:
+    name, quota_id = None, 0
+    requests: list[Request] | None = None
+    if isinstance(identity, bytes):
         if len(identity) != NAME.size or not 0 < len(values) <= MOST_VALUES:
             raise PaxosError(f"a batch needs a name of {NAME.size} bytes, and 1 to {MOST_VALUES} values")
         secret, number, watermark = NAME.unpack(identity)

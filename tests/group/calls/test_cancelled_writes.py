@@ -48,8 +48,9 @@ def test_a_cancelled_write_never_follows_a_later_one(is_client: bool, first: str
     async def main() -> None:
         await sim.node(1).create_group("g", kind="diary")
         await sim.node(1).group("g").execute(Diary.add("first"))
-        leader = (await sim.node(1).group("g").leader()).node_id
-        own, *others = sorted((1, 2, 3), key=lambda each: (each == leader) == bool(seed % 2))
+        found = await sim.node(1).group("g").leader()
+        assert found is not None
+        own, *others = sorted((1, 2, 3), key=lambda each: (each == found.node_id) == bool(seed % 2))
         caller = await sim.connect(own, *others) if is_client else sim.node(own)
         for write in WRITES.values():
             await write(caller.group("g"), "warm")
@@ -108,7 +109,8 @@ def test_reads_other_groups_abandon_and_locks_do_not_wait(is_client: bool) -> No
         caller: Any = await sim.connect(1) if is_client else sim.node(1)
         await caller.execute(Workshop.glance())
         await caller.group("g").execute(Diary.add("warm"))
-        proposals = sim.node(1)._calls.group.proposals
+        node: Any = sim.node(1)
+        proposals = node._calls.group.proposals
         given_up = asyncio.ensure_future(caller.execute(Workshop.glance(), timeout=1000))
         while not proposals.waiting:
             await asyncio.sleep(1e-5)

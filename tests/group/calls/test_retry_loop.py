@@ -98,7 +98,7 @@ class Played(RetriedWrite):
         script.now += 1
         if isinstance(reply := script.replies.pop(0), Exception):
             raise reply
-        return list(values if reply is ECHO else reply)  # type: ignore[call-overload]
+        return [*(reply if isinstance(reply, list) else values)]
 
     def verdict(self, error: BaseException) -> Verdict:
         return verdict_of(error)
