@@ -156,7 +156,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "39: the refusal of the last attempt stands for all attempts of a client",
         "group/calls/retry.py:_end_failed",
         "self.retry.for_caller(error)",
-        "error if len(pairs) > 1 else self.retry.for_caller(error)",
+        "error",
         hunt="test remote/client/test_batches.py::test_a_key_without_an_outcome_is_sent_again",
     ),
     Mutant(

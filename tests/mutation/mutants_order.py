@@ -22,7 +22,7 @@ ORDER: Final = (
         "group/calls/retry.py:_begin_attempt",
         "if self._numbers is None:",
         "if self._numbers is None or has_cancelled(self.completions):",
-        hunt=_CANCELLED + "test_a_cancelled_write_never_follows_a_later_one",
+        hunt="test group/calls/test_retry_loop.py::test_a_cancelled_call_is_repeated_only_in_doubt",
     ),
     Mutant(
         "first-attempt-passes-a-cancelled-write",

@@ -52,6 +52,7 @@ class Script:
         self.deadlines = [DEADLINE_SECONDS] * len(letters)
         self.numbers, self.expiries = Numbers(), count(1)
         self.attempts: list[Attempt] = []
+        self.cancelled_in_flight: list[int] = []
         self.pauses: list[float] = []
 
     def set_result(self, results: list[object], /) -> None:
@@ -67,7 +68,9 @@ class Script:
         assert not self.replies
         _, number, watermark = self.numbers.name(self.numbers.open(lambda: bytes(16)))
         assert number == watermark, "a batch has kept its number"
-        return [each.result() if each.exception(0) is None else type(each.exception()) for each in self.completions]
+        assert not self.numbers.has_cancelled("")
+        waited_for = [each for each in self.completions if not each.cancelled()]
+        return [each.result() if each.exception(0) is None else type(each.exception()) for each in waited_for]
 
     def sent(self, field: str) -> list[object]:
         return [getattr(each, field) for each in self.attempts]
@@ -96,6 +99,8 @@ class Played(RetriedWrite):
         number = None if keys else script.numbers.name(self.ticket)[1]
         script.attempts.append(Attempt(b"".join(values), self.expiry, number, self.is_rest or self.retry.doubt))
         script.now += 1
+        for at in script.cancelled_in_flight:
+            script.completions[at].cancel()
         if isinstance(reply := script.replies.pop(0), Exception):
             raise reply
         return [*(reply if isinstance(reply, list) else values)]
@@ -205,3 +210,20 @@ def test_only_the_keys_with_an_unknown_outcome_are_repeated() -> None:
     script = Script(first, some(b"b", Overloaded("full")), letters=b"abcd", has_keys=True)
     assert script.run() == [b"a", b"b", Overloaded, OutcomeUnknown]
     assert (script.sent("values"), script.sent("expiry")) == ([b"abcd", b"bd"], [1, 1])
+
+
+@KEYS
+@pytest.mark.parametrize(
+    ("error", "repeated"), [(again(), b"b"), (OutcomeUnknown(), b"ab")], ids=["refused", "in doubt"]
+)
+def test_a_cancelled_call_is_repeated_only_in_doubt(error: PaxosError, repeated: bytes, has_keys: bool) -> None:
+    """Later writes need its outcome (rule 97)."""
+    script = Script(error, ECHO, letters=b"ab", has_keys=has_keys)
+    script.cancelled_in_flight = [0]
+    assert (script.run(), script.sent("values")) == ([b"b"], [b"ab", repeated])
+
+
+def test_a_cancelled_key_in_doubt_stays_in_the_batch_for_which_later_writes_wait() -> None:
+    script = Script(OutcomeUnknown(), some(b"a", NotRun(), NotRun()), ECHO, ECHO, letters=b"abc", has_keys=True)
+    script.cancelled_in_flight = [1]
+    assert (script.run(), script.sent("values")) == ([b"a", b"c"], [b"abc", b"abc", b"c", b"b"])
