@@ -221,6 +221,10 @@ class RetriedWrite(ABC):
             try:
                 return await step()
             except Exception as error:
+                if isinstance(error, PaxosError):
+                    error.__traceback__ = None  # its frames refer to it, and the cycle would keep the values in memory
+                if isinstance(error, PartialOutcome) and not self._is_separate:
+                    raise
                 await self._recover(error)
 
     async def prepare(self) -> None:
@@ -301,8 +305,6 @@ class RetriedWrite(ABC):
         if self._is_separate and not self.calls.keys and (self.retry.doubt or isinstance(error, OutcomeUnknown)):
             self.earlier[len(self.left)] = self.left
         if isinstance(error, PartialOutcome):
-            if not self._is_separate:
-                raise error
             if (shared_error := self._settle(self._aligned(error.outcomes))) is None:
                 raise CancelledError
             error = shared_error
