@@ -6,7 +6,7 @@ set -euo pipefail
 python=$1
 shift
 tests=(tests/native tests/group tests/node tests/typed/codec tests/testing tests/remote/server/test_requests.py
-    tests/sql/test_like_a_file.py tests/sql/test_connection.py)
+    tests/typed/tables/test_versions.py tests/sql/test_like_a_file.py tests/sql/test_connection.py)
 top=$(pwd)
 tree=$top/build/debug
 mkdir -p "$tree"

@@ -194,7 +194,7 @@ TABLES = (
         "typed/tables/_versions.pyx:retire",
         "self.arena.is_retired = True",
         "pass",
-        hunt=_VERSIONS + "pinned_versions_and_copies_follow_their_dicts",
+        hunt=_VERSIONS + "a_pin_outlasts_its_arena",
     ),
     Mutant(
         "seat-needs-no-backup-right",

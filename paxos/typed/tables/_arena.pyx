@@ -115,10 +115,10 @@ cdef inline void _bury(Arena arena, Piece *piece, Py_ssize_t eras) noexcept:
         piece.arena, last.dead = <PyObject *>last.dead, piece
         return
     arena.used -= sizeof(Piece) + piece.size
-    poison(piece + 1, piece.size)
     if arena.memory is None:
         PyMem_Free(piece)
     elif not arena.is_retired:
+        poison(piece + 1, piece.size)
         _merge(arena, piece)
     if arena.used == 0:
         Py_XDECREF(<PyObject *>arena)

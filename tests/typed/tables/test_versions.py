@@ -11,6 +11,7 @@ import traceback
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from functools import partial
+from itertools import islice
 
 import pytest
 
@@ -70,12 +71,12 @@ def table(seat: RowSeat) -> Rows:
 
 
 def forwards(rows: Rows) -> list[tuple[bytes, bytes]]:
-    return [*Stored(None, rows).encoded()]
+    return [*islice(Stored(None, rows).encoded(), rows.count + 1)]  # corrupt rows may form a loop
 
 
 def backwards(rows: Rows) -> list[tuple[bytes, bytes]]:
-    found, key = [], None
-    while last := rows.before(key):
+    found, key = list[tuple[bytes, bytes]](), None
+    while len(found) <= rows.count and (last := rows.before(key)):
         found.append(last)
         key = last[0]
     return found[::-1]
@@ -190,6 +191,17 @@ def test_a_pin_holds_at_most_one_copy_until_it_ends(host: Host) -> None:
     seat.unpin()
     host.versions.beat()
     assert host.arena.used == one
+
+
+def test_a_pin_outlasts_its_arena(host: Host) -> None:
+    fill(host.rows, 2000)
+    host.publish()
+    seat, before = host.offer()(), forwards(host.rows)
+    assert seat.pin()
+    host.versions.retire()
+    assert move_rows(host.states, Arena(), 1 << 40)
+    assert host.arena.used == 0
+    assert forwards(table(seat)) == before
 
 
 def test_a_full_arena_loses_no_row() -> None:
