@@ -67,7 +67,7 @@ ORDER: Final = (
     Mutant(
         "client-withdraws-nothing",
         "91: a node runs the queued calls that the callers of a client have cancelled",
-        "remote/server/handlers.py:_withdraw",
+        "remote/server/handlers.py:_ping",
         "attempt.is_withdrawn = True",
         "pass",
         hunt=_CANCELLED + "test_callers_that_cancel_and_retry_do_not_keep_a_group_overloaded",

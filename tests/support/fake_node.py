@@ -54,7 +54,7 @@ class FakeConnection(asyncio.Protocol):
         self._parser.feed(data)
         while words := self._parser.gets():
             assert isinstance(words, list)
-            if words[3] == b"WITHDRAW":
+            if words[3] == b"PING" and words[5:6] == [b"WITHDRAW"]:
                 continue
             self._node.calls.append(words[3])
             reply = encode(self._node.cluster) if words[3] == b"HELLO" else self._node.answer(words)

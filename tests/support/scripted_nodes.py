@@ -75,8 +75,8 @@ class Socket:
                 self.probes.append(round(self.net.time() - START_SECONDS, 3))
                 if self.node not in self.net.silent:
                     self.reply([PROBE_ID, int(self.node not in self.net.cut_off)])
-            elif name == b"WITHDRAW":
-                self.net.withdrawn.append(int(args[0]))
+            elif name == b"PING" and args[:1] == [b"WITHDRAW"]:
+                self.net.withdrawn.append(int(args[1]))
             elif name != b"HELLO" or greeting is None:
                 header = RequestHeader(text)
                 group += b" %d" % header.group_id if header.group_id else b""

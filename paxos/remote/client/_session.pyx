@@ -365,7 +365,7 @@ cdef class ClientSession(ProcessBound):
         is_cancelled = getattr(call.completion, "is_cancelled", None)
         if is_cancelled is not None and is_cancelled():
             call.withdrawn_on = self
-            self.write(packed((b"CALL", 1 + PROBE_ID, b"", b"WITHDRAW", b"1", call.number)))
+            self.write(packed((b"CALL", 1 + PROBE_ID, b"", b"PING", b"1", b"WITHDRAW", call.number)))
 
     cdef double deadline(self, Call call) noexcept:
         """Progress restarts the library's own timeouts, but never a caller's timeout."""

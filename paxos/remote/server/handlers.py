@@ -133,17 +133,18 @@ def _hello(call: ServedCall, group: GroupRuntime, reply: Completion, timeout: fl
     reply.set_result(call.connection.greet())
 
 
-def _ping(call: ServedCall, group: GroupRuntime, reply: Completion, timeout: float, asks: bytes = b"") -> None:
-    if asks == b"LEADER":  # before the bootstrap, no other node has a leader either
+def _ping(
+    call: ServedCall, group: GroupRuntime, reply: Completion, timeout: float, asks: bytes = b"", number: bytes = b""
+) -> None:
+    """Serves the requests that concern only this connection, and need no right."""
+    if asks == b"WITHDRAW":
+        if (attempt := call.connection.signs.attempts.get(number)) is not None:
+            attempt.is_withdrawn = True
+        reply.set_result(None)
+    elif asks == b"LEADER":  # before the bootstrap, no other node has a leader either
         reply.set_result(int(group.leadership.now is not None or not group.engine.node.bootstrapped()))
     else:
         reply.set_result(node_tag(call.connection.identity().cluster_token, group.node_id) if asks else None)
-
-
-def _withdraw(call: ServedCall, group: GroupRuntime, reply: Completion, timeout: float, number: bytes) -> None:
-    if (attempt := call.connection.signs.attempts.get(number)) is not None:
-        attempt.is_withdrawn = True
-    reply.set_result(None)
 
 
 def _auth(
@@ -156,7 +157,6 @@ def _auth(
 
 CALLS: Final[dict[bytes, Handler]] = {
     b"PING": Handler(EVERYBODY, _ping),
-    b"WITHDRAW": Handler(EVERYBODY, _withdraw),  # it concerns only the calls of its own connection
     b"AUTH": Handler(EVERYBODY, _auth),
     b"HELLO": Handler(ANY_USER, _hello),
     b"PROPOSE": Handler(WRITE, _propose),

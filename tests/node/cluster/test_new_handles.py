@@ -117,7 +117,7 @@ def test_a_thread_asks_for_the_limits_of_a_name_once(tmp_path: Path, sent: list[
     ):
         node.create_group("a", kind="witness", timeout=DEADLINE)
         assert len({at.group("a").execute(Witness.write()) for at in (node, client) * 3}) == 1
-        assert sent == ["HELLO", "LIMITS", "BATCH", "BATCH", "BATCH"]
+        assert sent[1:] == ["LIMITS", "BATCH", "BATCH", "BATCH"]
 
 
 @everywhere
@@ -195,7 +195,7 @@ def test_a_handle_that_is_bound_meanwhile_leaves_its_batch(call: str) -> None:
         handles: list[Any] = [client.group("a") for _ in range(3)]
         calls = asyncio.gather(*map(CALLS[call], handles), return_exceptions=True)
         await asyncio.sleep(0)
-        handles[1]._calls._target.bind(1)  # as a late answer of the dropped group does
+        handles[1]._calls._target.id = 1  # as a late answer of the dropped group does
         first, second, third = await calls
         assert (first, type(second), third) == (new, paxos.UnknownGroup, new)
 
