@@ -163,6 +163,7 @@ cdef Piece *_take(Arena arena, uint32_t units) noexcept:
     """Returns space from one of the smallest holes that are large enough, or else from the end. NULL: there is none."""
     cdef Piece *piece = NULL
     cdef Piece *rest
+    cdef int at
     for at in range(_bin(units), BIN_COUNT):
         if arena.bins[at] != NULL and arena.bins[at].piece.units >= units:
             piece = &arena.bins[at].piece

@@ -143,6 +143,7 @@ cdef inline void _release(Piece *piece, bint is_node) noexcept:
 
 cdef void _free(Piece *piece, bint is_node) noexcept:
     cdef TreeNode *node = <TreeNode *>piece
+    cdef int at
     for at in range(node.count if is_node else 0):
         _release(node.children[at], node.level > 0)
     if piece.arena == NULL:
@@ -153,6 +154,7 @@ cdef void _free(Piece *piece, bint is_node) noexcept:
 
 cdef TreeNode *_part(const TreeNode *node, int start) except NULL:
     """Returns a new node that shares the children from `start` on."""
+    cdef int at
     for at in range(start, node.count):     # the counts are scattered, so let their cache misses overlap
         prefetch(&node.children[at].references)
     cdef TreeNode *part = _new_node(node.level)
@@ -195,6 +197,7 @@ cdef void _remove(TreeNode *node, int at) noexcept:
 cdef bint _move(Piece **link, bint is_node, Arena arena) except -1:
     """Moves a subtree into an arena, the children first. Returns False if the arena's step has ended before."""
     cdef TreeNode *node = NULL
+    cdef int at
     if is_in(arena, link[0]):
         return True
     if is_node:

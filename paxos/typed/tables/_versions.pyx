@@ -125,6 +125,7 @@ cdef class RowVersions:
 
     cdef free(self):
         cdef uint64_t version
+        cdef Py_ssize_t index
         for index in range(len(self.arena.eras) - 1, -1, -1):
             version = (<Era>self.arena.eras[index]).address
             if version != self.head.version and not self.is_pinned(version):
