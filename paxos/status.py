@@ -214,6 +214,8 @@ class NodeStatus:
     comparison_lag: float = 0.0
     """The age in seconds of the oldest state that the nodes have not compared yet, in any group of this node. It never exceeds
     the node's uptime."""
+    lease_shared: bool = False
+    """Whether the voters share the leader's lease; see :meth:`Admin.set_lease`."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -127,7 +127,7 @@ class Admin(_Admin):
         """
         return await self._transfer(0, timeout)
 
-    async def set_lease(self, seconds: float, timeout: float = 5.0) -> None:
+    async def set_lease(self, seconds: float, timeout: float = 5.0, *, shared: bool = False) -> None:
         """Sets the length of leases in this group, on all nodes. The setting also survives restarts.
 
         Call this method on the leader. While a leader holds a lease, no other node becomes the leader. So the leader
@@ -140,12 +140,19 @@ class Admin(_Admin):
           election.
 
         :param seconds: the length, at most 60. 0 switches leases off.
+        :param shared: the other voters read by the lease, too. Then each write waits for the slowest voter, and a voter that
+            dies stalls all writes for up to ``seconds``.
+        :raises VersionRefused: ``shared`` needs :meth:`upgrade` first, because the cluster began with an older release.
         :raises ConfigError: the length is not valid.
         :raises NotAvailable: this node is not the leader.
         :raises OutcomeUnknown: the new length was not chosen in time, another node has become the leader, or the node
             was closed. The new length may still be chosen later. To be sure, call this method again on the leader.
         """
-        await self._ask(self._group.rpcs.set_lease, timeout, seconds=seconds)
+        if type(shared) is not bool:
+            raise ConfigError(f"shared={shared!r}: give True or False")
+        await self._ask(
+            self._group.rpcs.share_lease if shared else self._group.rpcs.set_lease, timeout, seconds=seconds
+        )
 
     async def set_key_limit(self, keys: int, *, timeout: float = 5.0) -> None:
         """Sets how many keys of :meth:`Group.execute` this group keeps at most, on all nodes. The setting survives restarts.

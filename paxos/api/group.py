@@ -256,8 +256,8 @@ class Group(Unpicklable):
           reads that are waiting. Another node asks the leader. If these two are a majority, as with three voters, the
           leader answers without a round. Otherwise the read takes two round trips.
         - ``"lease"``: the same guarantee, but a leader with a lease answers without sending messages. The lease is safe
-          only if the clocks of all nodes run equally fast; see :meth:`Admin.set_lease`. Other nodes, and a leader without a
-          lease, read as with ``"linearizable"``.
+          only if the clocks of all nodes run equally fast; see :meth:`Admin.set_lease`. If the lease is shared, so does
+          each voter. A node without a valid lease reads as with ``"linearizable"``.
         - ``"stale"``: the answer shows the present state of this node, which may be old. No other node is needed. With
           ``max_staleness``, the node checks whether its state may be older than this limit. If so, it reads as with
           ``"linearizable"``. So does a node that lacks a value which the leader has shown to this client.

@@ -32,10 +32,11 @@ from paxos.cli.member import protect_keys
 from paxos.cli.params import Commands, json_option
 from paxos.cli.target import Operator, RequestFailed, Target, at_option
 from paxos.errors import group_title, how_to_name, kind_title, listed
+from paxos.group.members.leadership import LEASE_MAX_SECONDS, lease_text
 from paxos.native.engine.formats import NEWEST_FORMAT
 from paxos.status import FailedValue
 
-#: The time limit of upgrade, skip, resume and reset-time, in seconds.
+#: The time limit of upgrade, skip, resume, lease and reset-time, in seconds.
 TIMEOUT_SECONDS: Final = 30.0
 #: Seconds within which ``paxos run`` begins to open its node again after a skip.
 REOPEN_SECONDS = 3.0
@@ -50,7 +51,7 @@ RISK: Final = "nodes of the group that are only cut off may still answer reads, 
 
 @click.group("admin", cls=Commands)
 def command() -> None:
-    """Make checkpoints, upgrade, repair and drop groups and old data."""
+    """Make checkpoints, set leases, upgrade, repair and drop groups and old data."""
 
 
 command.add_command(admin_drop_data.command)
@@ -389,6 +390,35 @@ def drop(group: str, force: bool, at: Target, timeout: float) -> None:
 
     at.run(work, late=". The drop may still happen: check with paxos status")
     click.echo(f"{group_title(group)} is dropped" + (f" by force. The risk: {RISK}" if force else ""))
+
+
+@command.command(
+    "lease",
+    epilog="""\b
+Examples:
+  paxos admin lease -c node.toml
+  paxos admin lease 0.5 --shared --group shop --at unix:/run/app/paxos.sock
+""",
+)
+@click.argument("seconds", metavar="[SECONDS]", required=False, type=click.FloatRange(0, LEASE_MAX_SECONDS))
+@click.option("--shared", is_flag=True, help="Each voter reads by the lease. Writes then wait for all voters.")
+@click.option("--group", metavar="NAME", default="", help="The group.  [default: the main state machine]")
+@at_option
+def lease(seconds: float | None, shared: bool, group: str, at: Target) -> None:
+    """Show the length of a group's leases, or set it at the group's leader.
+
+    0 switches leases off. A read by lease needs no message, but trusts the rate of the clocks. See `paxos help reads-and-time`.
+    """
+    if shared and seconds is None:
+        raise click.UsageError("--shared needs SECONDS, for example: paxos admin lease 0.5 --shared")
+
+    async def work(client: Operator) -> NodeStatus:
+        if seconds is not None:
+            await _group(client, group).admin.set_lease(seconds, TIMEOUT_SECONDS, shared=shared)
+        return await _group(client, group).status()
+
+    status = at.run(work, late=". You may repeat the command")
+    click.echo(f"{group_title(group)}: {lease_text(status.lease, status.lease_shared)}")
 
 
 @command.command(

@@ -17,6 +17,7 @@ import click
 from paxos.cli.config_option import config_options, data_directory
 from paxos.cli.files import refusing, showing_progress
 from paxos.errors import CorruptLog
+from paxos.group.members.leadership import LEASE_SHARED, lease_seconds, lease_text
 from paxos.offline import id_of
 from paxos.offline.log_records import TYPES, WITH_INSTANCE, Record, Value, purpose_of, shown_hex, value_checksum
 from paxos.offline.stopped_node import Segment, StoppedNode, System
@@ -140,7 +141,7 @@ def _lines(system: System, outcome: str, newest: int | None) -> Iterator[str]:
         )
     if system.chosen < system.as_of:
         yield f"                all instances below {system.as_of} are chosen, but this log does not have all of them"
-    leases = f"leases of {system.lease_ns / 1e9:g} s" if system.lease_ns else "no leases"
+    leases = lease_text(lease_seconds(system.lease_ns), system.lease_ns > LEASE_SHARED)
     leader = f"node {system.leader}, version {system.leadership}; {leases}" if system.leader else "none yet"
     yield f"leader        {leader}"
     promise = "none" if system.promised is None else f"round {system.promised[0]} of node {system.promised[1]}"

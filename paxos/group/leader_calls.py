@@ -6,7 +6,7 @@ from functools import partial
 from paxos.errors import ConfigError, NotAvailable, OutcomeUnknown, PaxosError
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.members.known_members import electorate
-from paxos.group.members.leadership import LEASE_MAX_SECONDS, Leader, Leadership, ask
+from paxos.group.members.leadership import LEASE_MAX_SECONDS, LEASE_SHARED, Leader, Leadership, ask
 from paxos.group.tasks.completion import Completion
 
 
@@ -62,8 +62,10 @@ def propose_timestamp(group: GroupRuntime) -> None:
             group.proposals.propose_timestamp(group.peers.stretch(1))
 
 
-def set_lease(group: GroupRuntime, seconds: float, completion: Completion) -> None:
+def set_lease(group: GroupRuntime, seconds: float, completion: Completion, shared: bool = False) -> None:
     """Proposes a new lease duration. ``completion`` gets its result after the duration is chosen.
+
+    With ``shared``, the cluster must have SHARED_LEASE_FORMAT.
 
     May be called on any thread. Raises ``NotAvailable`` if this node is not the leader, and ``ConfigError`` if the
     duration is not valid.
@@ -72,6 +74,7 @@ def set_lease(group: GroupRuntime, seconds: float, completion: Completion) -> No
     if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 0 <= seconds <= LEASE_MAX_SECONDS:
         raise ConfigError(f"a lease of {seconds!r} s: give a number of seconds from 0 (none) to {LEASE_MAX_SECONDS}")
     lease = int(seconds * 1e9)
+    lease |= LEASE_SHARED if shared and lease else 0
     text = "the new length of leases may or may not be chosen"
     group.leadership.wait(
         completion, leader, lambda m: m.lease_ns == lease, lambda now: OutcomeUnknown(f"{text}. {ask(now, leader)}")

@@ -31,6 +31,7 @@ from paxos.group.calls.slow_calls import SlowCalls
 from paxos.group.checkpoints.scrub import Scrub
 from paxos.group.group_runtime import REST, GroupRuntime
 from paxos.group.life_cycle.group_state import node_closed
+from paxos.group.members.leadership import LEASE_SHARED, lease_seconds
 from paxos.group.tasks._forks import ProcessBound
 from paxos.group.tasks.runner import Tasks
 from paxos.native.engine.engine_events import EngineEvent, ReadAnswer
@@ -385,7 +386,8 @@ class NodeRuntime:
         own, events = members.get(group.node_id), group.applier.machines.system.events
         return NodeStatus(
             node_id=s.node_id, role=s.role, leader_id=s.leader_id, leadership=s.leadership[1],
-            lease=s.lease_ns / 1e9, bootstrapped=s.bootstrapped, chosen=s.chosen or group.recovery.chosen_at_start,
+            lease=lease_seconds(s.lease_ns), lease_shared=s.lease_ns > LEASE_SHARED,
+            bootstrapped=s.bootstrapped, chosen=s.chosen or group.recovery.chosen_at_start,
             members_version=members.version,
             member_role=own.role if own is not None and group.state.outside is None else "none",
             applied=group.applied + 1, commits=s.commits, checksum=group.applier.chain or 0,

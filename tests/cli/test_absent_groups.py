@@ -56,6 +56,7 @@ WORKING = [
 ]
 NAMING = [
     "admin checkpoint --group far",
+    "admin lease 0.5 --group far",
     "admin reset-time --group far",
     "admin resume --all",
     "admin skip 1 0 00000000 --group far",

@@ -4,8 +4,8 @@ from collections import Counter
 
 NAMES: tuple[str, ...]
 """The names of all states. Each begins with the number of its rule, as in "rule 8: a leader fetches a change"."""
-ONLY_WITH_SMALL_ALPHA: tuple[str, ...]
-"""These states need a deposed leader that lives on, or a very late frame. The guided search must reach them, and campaigns need not."""
+ONLY_IN_SEARCH: tuple[str, ...]
+"""These states need a deposed leader that lives on, or a very late frame. Only the guided search must reach them."""
 
 def observe_simulations() -> None:
     """From now on, the simulated clusters of this process count, too. Bare clusters always count."""

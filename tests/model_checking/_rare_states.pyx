@@ -100,7 +100,7 @@ _NAMES = {
     RIVAL_HAS_SHARED: "rule 96: a new voter has asked a rival for a share, and is then asked for its promise",
 }
 NAMES = tuple(_NAMES[state] for state in range(STATES))
-ONLY_WITH_SMALL_ALPHA = tuple(_NAMES[state] for state in (
+ONLY_IN_SEARCH = tuple(_NAMES[state] for state in (
     LEADER_PASSES_VOTERS, CHANGE_AMONG_REPORTS, DEPOSED_IN_ROUND, QUESTION_IN_ROUND, LATE_GIVE_BACK, SHARE_AHEAD,
     SHARE_OF_EARLIER_RUN, SHARE_BELOW_CHANGE, RIVAL_HAS_SHARED,
 ))

@@ -33,7 +33,8 @@ SCHEDULES = {
     # Node 1 gets the take-over of node 3 as a report. Until its own is chosen again, the log names node 3.
     "share-before-the-next-take-over": f"cluster nodes=5 voters=12; {SPLIT}; stand 3; talk 345 lose=accepted; drop; wait 110"
     "; connect 1 2345; talk 12345 lose=prepare; wait 1; tick 1; talk 1245 lose=accept; "
-    + "".join(f"repeat {node} accept age=2; " for node in "2345") + "talk 12345 lose=accept,learn; fetch 3 1; crash 1; stand 1; talk 1245",
+    + "".join(f"repeat {node} accept age=2; " for node in "2345")
+    + "talk 12345 lose=accept,learn; fetch 3 1; crash 1; stand 1; talk 1245",
     "share-outlives-its-ballot": f"{THREE}; {SHARE}; transfer 1 2; talk 123 lose=heartbeat",
     "share-outlives-a-change-of-voters": f"{THREE}; {SHARE}; change 1 12; talk 123 instances=1; talk 123 instances=1; talk 12",
     "share-outlives-a-change-of-length": f"{THREE}; {SHARE}; transfer 1 2; talk 12; wait 1; connect 2 1; wait 510; connect 2 1"
@@ -59,7 +60,8 @@ SCHEDULES = {
     "late-frame-gives-a-share-back": f"{THREE}; {SHARE}; resign 3; talk 13; {SHARE}; repeat 1 ask_share age=3; write 1; talk 12",
     "share-without-a-lease": f"{FIVE}; wait 510; stand 2; talk 245; wait 1; connect 2 4; wait 510; connect 2 45; talk 245; drop"
     "; connect 1 3; talk 13; wait 1; talk 13",
-    "share-by-an-old-reading": f"{THREE}; pause 1; wait 150; {SHARE}; resume 1; talk 123; write 1; talk 12; near_end 3; connect 1 2",
+    "share-by-an-old-reading": f"{THREE}; pause 1; wait 150; {SHARE}; resume 1; talk 123; write 1; talk 12"
+    "; near_end 3; connect 1 2",
     "share-during-a-change": f"{THREE}; {ASK}; change 1 12; talk 12 instances=1; wait 1; talk 123 instances=1; talk 12",
 }  # fmt: skip
 

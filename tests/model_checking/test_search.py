@@ -360,6 +360,8 @@ REASONS = {
     "it may take more than 100,000 runs": (
         "far-take-over-passes-over-voters", "lease-granted-without-a-promise", "receipt-of-another-origin",
         "votes-by-a-table-from-the-future", "question-of-who-is-not-in-force", "question-of-the-new-voters-alone",
+        "shares-of-a-rival-are-forgotten", "share-before-the-next-take-over", "share-of-an-earlier-run", "share-without-a-lease",
+        "share-during-a-change", "waiting-value-is-chosen-by-a-newer-table",
     ),
     "the generated scopes find it, because they count the answers that confirm a read": (
         "read-confirmed-by-old-voters-alone", "read-confirmed-without-a-vote", "read-of-before-confirmed-by-who-votes-now",

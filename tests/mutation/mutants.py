@@ -25,6 +25,7 @@ from mutation.mutants_flow import FLOW
 from mutation.mutants_groups import GROUPS
 from mutation.mutants_invariants import INVARIANTS
 from mutation.mutants_leadership import LEADERSHIP
+from mutation.mutants_lease_shares import LEASE_SHARES
 from mutation.mutants_local_reads import LOCAL_READS
 from mutation.mutants_lock import LOCK
 from mutation.mutants_marks import MARKS
@@ -732,6 +733,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *MEMBERS,
     # -- leadership and leases
     *LEADERSHIP,
+    *LEASE_SHARES,
     # -- checks while a node runs
     *RUNNING,
     # -- rule 20: reads

@@ -14,7 +14,7 @@ from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 from rich.table import Table
 
-from model_checking._rare_states import NAMES, ONLY_WITH_SMALL_ALPHA
+from model_checking._rare_states import NAMES, ONLY_IN_SEARCH
 from paxos import ConfigError
 from paxos.cli.params import json_option, parsed
 from paxos.testing import trace
@@ -123,7 +123,7 @@ def _campaign(options: SimOptions) -> bool:
 
 
 def _missed(total: Outcome) -> list[str]:
-    return [name for name in NAMES if not total.rare_states[name] and name not in ONLY_WITH_SMALL_ALPHA]
+    return [name for name in NAMES if not total.rare_states[name] and name not in ONLY_IN_SEARCH]
 
 
 @contextlib.contextmanager

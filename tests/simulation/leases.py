@@ -1,12 +1,12 @@
 """Leases in simulated clusters. The clusters of some seeds use leases. In these clusters, the length of leases changes
-during the run, and the clocks are up to half a percent fast or slow.
+during the run, and the clocks are up to half a percent fast or slow. In half of them, the voters share the lease.
 
-In half of these clusters, the leadership often moves on and back within the length of one lease. Then the leader is cut
+In half of the clusters with leases, the leadership often moves on and back within the length of one lease. Then the leader is cut
 off, while it may still hold grants for an earlier ballot.
 
 This module has its own random generator, so that it does not change the runs of seeds without leases. ``_world`` checks
-after every event that at most one node holds a lease, and that this node knows all chosen values. ``campaign`` checks
-that reads under a lease are linearizable.
+after every event that at most one node holds a lease, and that it and each voter with a share have all chosen values.
+``campaign`` checks that reads under a lease are linearizable.
 """
 
 import random
@@ -39,6 +39,9 @@ class Leases:
         self.racing = random.Random(dice.getstate()[1][0])  # does not change the other choices of the seed
         self.races = self.racing.random() < 0.5
         self.choosing = random.Random(f"groups {dice.getstate()[1][1]}")
+        #: For each new length, one of these says whether the voters share the lease.
+        self.sharing = random.Random(f"shares {dice.getstate()[1][2]}")
+        self.shared = self.sharing.choice([(False,), (False,), (True,), (True, True, False)])
 
     def _group(self, cluster: Cluster) -> int:
         """The id of a random group. In half of the cases, it is the first one."""
@@ -73,7 +76,9 @@ class Leases:
             wait = 100 * MS
             if leader is not None and (side := leader.side(group)) is not None:
                 try:
-                    set_lease(side, self.dice.choice(self.lengths), Callback(self._set))
+                    set_lease(
+                        side, self.dice.choice(self.lengths), Callback(self._set), self.sharing.choice(self.shared)
+                    )
                     wait = int(self.dice.expovariate(1 / self.often) * SECOND) + MS
                 except PaxosError:
                     pass  # the node is no longer leader

@@ -8,6 +8,7 @@ import pytest
 
 from calls import Call, leader_of
 from paxos.group.leader_calls import set_lease
+from paxos.group.members.leadership import LEASE_SHARED
 from paxos.testing.cluster import MS, SECOND, Cluster, SimReplica
 from paxos.testing.faults import KINDS, draw
 from simulation.callback import Callback
@@ -124,4 +125,6 @@ def test_the_first_lease_length_is_set_after_the_first_election() -> None:
         lease.begin(cluster, 3.0)
         cluster.run(3.0)
         assert lease.chosen
-        assert leader_of(cluster).status().lease_ns in [int(length * SECOND) for length in lease.lengths]
+        assert leader_of(cluster).status().lease_ns & ~LEASE_SHARED in [
+            int(length * SECOND) for length in lease.lengths
+        ]

@@ -20,6 +20,9 @@ from paxos.native.engine._node_engine import NodeEngine
 from paxos.status import Leader as Leader
 
 LEASE_MAX_SECONDS: Final = 60.0  # maximum length of a lease in seconds; the core refuses longer leases
+#: The flag in a ``lease_ns`` which says that the voters share the lease, and the format of the cluster that it needs (rule 96).
+LEASE_SHARED: Final = 1 << 62
+SHARED_LEASE_FORMAT: Final = 7
 
 
 class _Wait(Struct, frozen=True):
@@ -51,7 +54,7 @@ class Leadership:
         self._waits: list[_Wait] = []
 
     def chosen(self, leader: Leader, lease_ns: int) -> None:
-        """Call this after a leadership was chosen. ``lease_ns`` is the length of leases in nanoseconds."""
+        """Call this after a leadership was chosen. ``lease_ns`` is the length of leases in ns, perhaps with LEASE_SHARED."""
         self._chosen = leader
         self.lease_ns = lease_ns
         self._update()
@@ -116,6 +119,16 @@ class Leadership:
             waits, self._waits = self._waits, []
         for wait in waits:
             complete_with(wait.completion, OutcomeUnknown("the node was closed; the change may still happen"))
+
+
+def lease_seconds(lease_ns: int) -> float:
+    """Returns the length of leases, without the flag."""
+    return (lease_ns & ~LEASE_SHARED) / 1e9
+
+
+def lease_text(seconds: float, shared: bool) -> str:
+    """Describes the leases of a group to an operator."""
+    return f"{'shared ' if shared else ''}leases of {seconds:g} s" if seconds else "no leases"
 
 
 def ask(now: Leader, before: Leader) -> str:

@@ -639,6 +639,8 @@ cdef void begin_stop(Host *h) noexcept nogil:
         # Python begins the hand-over of a typed group earlier.
         if h.now < r.hand_until or (r.role == ROLE_LEADER and r.leader_settled and (r.asleep or leadership_best(r) != NO_ROW)):
             h.stop_at = max(h.stop_at, h.now + min(h.options.election_min, LEADER_STAYS_MS * <int64_t>MILLISECOND) + slack_of_voters(r))
+        elif r.share_index != 0:    # the leader must learn that this node gives its share of the lease back (rule 96)
+            h.stop_at = max(h.stop_at, h.now + h.options.heartbeat)
     h.may_lead = False
     groups_stand(h)
 

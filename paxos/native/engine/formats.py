@@ -9,5 +9,6 @@ nothing to go back to. It raises the format by itself, as soon as a call needs t
 from typing import Final
 
 #: The oldest and the newest format that this build knows. Format 6 adds no record: see ``group_names.ANY_NAME_FORMAT``.
+#: Format 7 adds shared leases.
 OLDEST_FORMAT: Final = 5
-NEWEST_FORMAT: Final = 6
+NEWEST_FORMAT: Final = 7

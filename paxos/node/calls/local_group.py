@@ -344,6 +344,17 @@ class LocalGroup:
         self._call(done, timeout, lambda group, done, _: set_lease(group, seconds, done))
         self._end_after(done, timeout, lambda: lease_not_chosen(timeout))
 
+    def share_lease(self, done: Completion, timeout: float, *, seconds: float) -> None:
+        async def propose(group: GroupRuntime) -> None:
+            await self._runtime.cluster.versions.allow_shared_leases(deadline)
+            set_lease(group, seconds, chosen := tasks.future(), shared=True)
+            await chosen
+
+        tasks = self._runtime.tasks
+        deadline = tasks.now() + nanoseconds(timeout)
+        self._call(done, timeout, lambda group, done, _: tasks.start(propose(group), done))
+        self._end_after(done, timeout, lambda: lease_not_chosen(timeout))
+
     def set_event_limit(self, done: Completion, timeout: float, *, size: int) -> None:
         low, high = EVENT_LOG_BYTES
         if type(size) is not int or not low <= size <= high:

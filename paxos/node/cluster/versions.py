@@ -38,6 +38,7 @@ from paxos.errors import (
     listed,
 )
 from paxos.group.group_runtime import GroupRuntime
+from paxos.group.members.leadership import SHARED_LEASE_FORMAT
 from paxos.group.members.member_table import NO_NODE_ID, node_names
 from paxos.group.system.agreed import FIRST
 from paxos.group.system.records import EMPTY, Incarnation, Knows, Raise
@@ -182,7 +183,7 @@ class Versions:
         if not self.bootstrapped and first.members.now.members and self._engine.node.bootstrapped():
             self.bootstrapped = True
             self._update(first)
-            if self._kinds.versions and self._is_first_member():  # only named groups need a newer format
+            if self._is_first_member():
                 self._format_poll = self._tasks.start(self._note_bootstrap_format())
         if self._catch_up_target is None and first.leadership.settled:
             reported_chosen, _, _ = self._engine.backlog()
@@ -421,8 +422,16 @@ class Versions:
                 with contextlib.suppress(VersionRefused):  # a member is down, or runs an older release
                     await self._ask_for_format(needed, deadline)
                     await self._commit(Raise([], needed).encode(), deadline)
-                    logger.warning("a new group has raised the format of the cluster to %d, for its name", needed)
+                    logger.warning("a new group or a shared lease has raised the format of the cluster to %d", needed)
         return agreed.format >= needed
+
+    async def allow_shared_leases(self, deadline: int) -> None:
+        """Raises VersionRefused unless the cluster has the format for shared leases, or can get it by itself."""
+        if not await self.reach_format(SHARED_LEASE_FORMAT, deadline):
+            raise VersionRefused(
+                f"shared leases need format {SHARED_LEASE_FORMAT}, but the cluster has format {self._first.agreed.format}. "
+                "Run `paxos admin upgrade` while all nodes run this release, and then set the lease again"
+            )
 
     async def _raise_format(self, deadline: int) -> None:
         agreed = self._first.agreed

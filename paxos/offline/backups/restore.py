@@ -27,6 +27,7 @@ from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.files import PieceFile, StreamReader
 from paxos.group.checkpoints.manifest import Manifest, ManifestEntry
 from paxos.group.checkpoints.snapshot import TABLE_FILE, table_in
+from paxos.group.members.leadership import LEASE_SHARED
 from paxos.group.system.group_names import checked_name
 from paxos.group.system.group_table import MAX_GROUPS, GroupRow, GroupTable
 from paxos.group.system.records import SYSTEM_ID
@@ -246,7 +247,8 @@ def checked_membership(reader: BackupReader, manifest: Manifest) -> dict[str, An
     except (struct.error, ValueError) as error:
         raise reader.corruption_error(f"the members are not valid ({error})") from error
     for name, limit in _LIMITS.items():
-        if fields[name] >= limit or (name == "instance" and not manifest.instance):
+        number = fields[name] & ~LEASE_SHARED if name == "lease_ns" and fields[name] > LEASE_SHARED else fields[name]
+        if number >= limit or (name == "instance" and not manifest.instance):
             raise reader.corruption_error(f"{name} = {fields[name]} is not possible")
     return fields
 

@@ -33,6 +33,7 @@ from paxos.errors import ConfigError, DirectoryInUse, RecoveryRefused, StorageEr
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.manifest import PIECE_BYTES, UNCOMPRESSED, Manifest, ManifestEntry
 from paxos.group.checkpoints.snapshot import TABLE_FILE
+from paxos.group.members.leadership import LEASE_SHARED, SHARED_LEASE_FORMAT
 from paxos.group.members.member_table import ALPHA, VOTER, MemberRow, MembershipTable
 from paxos.group.system.group_names import format_for
 from paxos.group.system.group_table import GroupRow, GroupTable, Site, files_of_group
@@ -443,9 +444,10 @@ class ClusterMaker:
             records, table, groups = renewed_groups(self.origin, self.incarnations, epoch, self.addresses)
             parent = "" if self.origin.copy else self.origin.cluster_token
             new_epoch = [NewEpoch(epoch, parent, self.origin.copy, self.cluster_token.hex()).encode()]
-            if needed := max([format_for(row.name, row.kind) for row, _ in groups], default=0):
-                new_epoch.append(Raise([], needed).encode())  # stops a node that might refuse these groups (rule 38)
             recovered = self.origin.first
+            shares = any(each.lease & LEASE_SHARED for each in (recovered, *(each for _, each in groups)))
+            if needed := max([SHARED_LEASE_FORMAT * shares, *(format_for(row.name, row.kind) for row, _ in groups)]):
+                new_epoch.append(Raise([], needed).encode())  # stops a node that might refuse these groups (rule 38)
             if records and not self.origin.table_in_log:
                 # Replace the checkpoint's table, or a node would hand out the old groups until it applies the records.
                 self._write_group(0, recovered, logs, self._membership(), group_values(new_epoch), table)

@@ -164,6 +164,7 @@ RPCS: Final[dict[str, Rpc]] = {
     "TRANSFER": Rpc("transfer", b"PAXOS.TRANSFER", _GROUP, RpcEffect.NODE, {"node_id": int}, Leader),
     "TRANSFERALL": Rpc("transfer_all", b"PAXOS.TRANSFER", _NODE, RpcEffect.NODE, {"node_id": int}),
     "SETLEASE": Rpc("set_lease", b"PAXOS.LEASE", _GROUP, RpcEffect.NODE, {"seconds": float}),
+    "SHARELEASE": Rpc("share_lease", b"PAXOS.LEASE", _GROUP, RpcEffect.NODE, {"seconds": float}),
     # for the command line
     "OVERVIEW": Rpc("overview", STATUS, _NODE, RpcEffect.NONE, {"every_group": bool}, dict[str, Any]),
     "NEXTFAILURE": Rpc(

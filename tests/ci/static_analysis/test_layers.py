@@ -201,6 +201,7 @@ FOR_CLI = {
     "paxos.remote.metrics.health",
     "paxos.status.FailedValue",  # the answer to NEXTFAILURE
     "paxos.group.members.placement",  # the answer to PLANMOVES
+    "paxos.group.members.leadership",  # the limit of leases, and their flag in a log
 }
 #: An import of Python or Cython, which may have several lines.
 IMPORT = re.compile(
