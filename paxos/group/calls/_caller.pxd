@@ -25,10 +25,10 @@ cdef class Numbers:
     cdef dict held                  # an ordered set of the tickets whose calls may be executed
     cdef dict cancelled             # by scope: those of them that have a cancelled call, in a list
     cdef object cancellations       # the count of the process at the last search for cancelled calls
-    cdef double used_at, clock_offset
+    cdef double used_at
 
     cdef Ticket next_ticket(self, bytes new_id)
-    cpdef retire_if_copied(self, double wall, double steady)
+    cpdef part_from_copies(self, double wall, random_bytes)
     cpdef bint hold(self, Ticket ticket, list completions, str scope) except -1
     cpdef bint has_cancelled(self, str scope) except -1
     cpdef close(self, Ticket ticket)

@@ -31,8 +31,8 @@ class Numbers:
         """Returns the id of the caller, the number and the watermark for the next attempt of an open batch."""
     def retire(self) -> None:
         """Gives the next batch a new id. Otherwise the copies of a process would use the same names (rule 98)."""
-    def retire_if_copied(self, wall: float, steady: float) -> None:
-        """Call this before ``open``, with the wall clock and a monotonic one. Retires the id after a long pause, or a step."""
+    def part_from_copies(self, wall: float, random_bytes: Callable[[int], bytes]) -> None:
+        """Call this before ``open``, with the wall clock. A long pause retires the id, and a short one skips many numbers."""
     def hold(self, ticket: Ticket, completions: list[Completion], scope: str) -> bool:
         """Notes which calls a batch may execute in the group ``scope``. Returns whether one of them is cancelled."""
     def has_cancelled(self, scope: str) -> bool:

@@ -20,7 +20,7 @@ from paxos.native.engine import _wakeups
 
 cdef list cancellations = _wakeups.cancellations
 cdef double IDLE_SECONDS = 10       # with less, a client that writes seldom would fill the group's table of callers
-cdef double CLOCK_STEP_SECONDS = 0.1
+cdef double PAUSE_SECONDS = 0.1
 cdef uint64_t WINDOW_BATCHES = callers.WINDOW_BATCHES
 
 
@@ -64,10 +64,18 @@ cdef class Numbers:
     def retire(self):
         self.series = None
 
-    cpdef retire_if_copied(self, double wall, double steady):
-        if wall - self.used_at >= IDLE_SECONDS or fabs(wall - steady - self.clock_offset) >= CLOCK_STEP_SECONDS:
+    cpdef part_from_copies(self, double wall, random_bytes):
+        cdef double pause = fabs(wall - self.used_at)
+        cdef Series series = self.series
+        cdef uint64_t skipped
+        self.used_at = wall
+        if pause >= IDLE_SECONDS:
             self.series = None
-        self.used_at, self.clock_offset = wall, wall - steady
+        elif pause >= PAUSE_SECONDS and series is not None:
+            # A later copy gets a higher number, which the watermark of an earlier one has not passed. 64 bits last for 34 years.
+            skipped = (<uint64_t>(pause * 1000) << 24) + <uint64_t>int.from_bytes(random_bytes(3))
+            if series.next == series.watermark:
+                series.next = series.watermark = series.next + skipped
 
     cpdef bint hold(self, Ticket ticket, list completions, str scope) except -1:
         (<Ticket?>ticket).completions, ticket.scope = completions, scope

@@ -6,7 +6,7 @@ from paxos.remote.client._collector cimport CallList
 
 import os
 import struct
-from time import monotonic, time
+from time import time
 
 from paxos.errors import OutcomeUnknown, error_repr
 from paxos.group.calls.deadlines import batch_length
@@ -76,12 +76,10 @@ cpdef Ticket open_ticket(link, bint has_keys):
     if has_keys:
         return Ticket.__new__(Ticket)
     cdef Numbers numbers = <Numbers?>link.numbers
-    random_bytes = getattr(link.loop, "random_bytes", None)
-    if random_bytes is None:
-        numbers.retire_if_copied(time(), monotonic())
-    else:                           # a simulated loop has its own time, and derives its bytes from the seed
-        numbers.retire_if_copied(link.loop.time(), link.loop.time())
-    return numbers.next_ticket(None) or numbers.next_ticket((random_bytes or os.urandom)(16))
+    simulated = getattr(link.loop, "random_bytes", None)     # a simulated loop has its own time, and seeded bytes
+    random_bytes = simulated or os.urandom
+    numbers.part_from_copies(link.loop.time() if simulated else time(), random_bytes)
+    return numbers.next_ticket(None) or numbers.next_ticket(random_bytes(16))
 
 
 cpdef batch_call(completion, group, tuple args, Ticket ticket, keys, list values, expiry, moves, double timeout, double left,

@@ -234,7 +234,8 @@ def test_a_cancelled_batch_frees_the_watermark(first_reply: bytes, tmp_path: Pat
             await asyncio.wait(calls)
             assert [await client.execute(b"b") for _ in range(2)] == [b"ok", b"ok"]
             assert calls[0].cancelled()
-            assert seen[-1] == (2, 2)
+            number, watermark = seen[-1]
+            assert number == watermark >= 2
 
     def answer(args: list[bytes]) -> bytes:
         calls[0].cancel()

@@ -29,7 +29,22 @@ async def copies(world: SimCluster) -> list[Any]:
 async def test_each_copy_of_an_old_snapshot_has_its_own_writes(world: SimCluster) -> None:
     clients = await copies(world)
     await world.sleep(10)
-    assert [await client.execute(Till.add(1)) for client in clients] == [2, 3, 4]
+    for totals in [2, 3, 4], [5, 6, 7]:
+        assert [await client.execute(Till.add(1)) for client in clients] == totals
+
+
+@simulate(Till, **QUIET)
+async def test_no_copy_of_a_young_snapshot_gets_the_result_of_another(world: SimCluster) -> None:
+    clients = await copies(world)
+    for total, client in enumerate(clients, 2):
+        await world.sleep(0.2)
+        assert await client.execute(Till.add(1)) == total
+    for _ in range(5):  # a real copy would now connect again, and so get a new id
+        found = await asyncio.gather(*[client.execute(Till.add(1)) for client in clients], return_exceptions=True)
+        totals = [each for each in found if not isinstance(each, paxos.OutcomeUnknown)]
+        assert totals
+        assert len(set(totals)) == len(totals)
+        await world.sleep(0.2)
 
 
 @simulate(Till, **QUIET)
@@ -39,7 +54,8 @@ async def test_each_copy_that_has_connected_again_has_its_own_writes(world: SimC
     await world.crash(1)
     await world.start(1)
     await world.node(1).wait_ready()
-    assert [await client.execute(Till.add(1)) for client in clients] == [2, 3, 4]
+    for totals in [2, 3, 4], [5, 6, 7]:
+        assert [await client.execute(Till.add(1)) for client in clients] == totals
     assert world.now - begun < 9
 
 
@@ -53,10 +69,10 @@ async def test_a_client_that_keeps_writing_keeps_its_id(world: SimCluster) -> No
     assert len(world.node(1)._runtime.first.applier.machines.system.callers) == 1
 
 
-@pytest.mark.parametrize("step_seconds", [1, -1])
+@pytest.mark.parametrize("step_seconds", [11, -11])
 @story
-async def test_each_copy_whose_clock_was_set_has_its_own_writes(step_seconds: int, tmp_path: Path) -> None:
-    """The monotonic clock of a restored machine goes on where it was, and the wall clock is corrected."""
+async def test_a_pause_counts_by_the_wall_clock(step_seconds: int, tmp_path: Path) -> None:
+    """The monotonic clock of a restored machine goes on where it was, and only the wall clock is corrected."""
     at = f"unix:{tmp_path}/s"
     options: dict[str, Any] = {"cluster": book(1), "state_machine": Till, "serve": at, "mirror": False}
     async with (

@@ -189,7 +189,8 @@ async def test_a_cancelled_call_frees_its_number(world: SimCluster) -> None:
     call.cancel()
     await asyncio.sleep(1)
     assert await client.execute(Till.add(1)) == 3
-    assert world.node(1)._runtime.first.applier.machines.system.callers.decided()[0][3] == [5]
+    ((_, _, watermark, batches),) = world.node(1)._runtime.first.applier.machines.system.callers.decided()
+    assert batches == [watermark]
 
 
 @GROUPS
