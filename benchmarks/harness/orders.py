@@ -65,8 +65,3 @@ async def checkpoint(group: paxos.Group) -> None:
 
 async def share_lease(group: paxos.Group, seconds: float) -> None:
     await group.admin.set_lease(seconds, shared=seconds > 0)
-
-
-async def local_reads(group: paxos.Group) -> int:
-    """Returns the reads that the workers of a node have answered themselves. An older checkout has none."""
-    return getattr(await group.status(), "local_reads", {}).get("local", 0)

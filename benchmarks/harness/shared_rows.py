@@ -5,24 +5,27 @@ import random
 
 import paxos
 
-from . import groups
-from .orders import CUSTOMERS, NOTE, Order, Orders, key_of, local_reads
+from . import groups, probes
+from .orders import CUSTOMERS, NOTE, Order, Orders, key_of
 
 #: A client maps the rows of a group in the background, after its first reads. So it reads in several rounds.
-READ_ROUNDS, READS_IN_A_ROUND, PAUSE_SECONDS = 8, 5, 0.1
+READ_ROUNDS, READS_IN_A_ROUND, PAUSE_SECONDS = 4, 5, 0.1
 
 
 def _handles(client: paxos.Client, count: int) -> list[paxos.Group]:
     return [client.group(name) for name in groups.names(count)] or [client]
 
 
-async def read(client: paxos.Client, count: int) -> None:
-    """Reads in each of ``count`` named groups, or in the first group."""
+async def read(client: paxos.Client, count: int) -> float:
+    """Reads in each of ``count`` named groups, or in the first group. Returns the share of the reads that were local."""
+    before = await probes.counters(client, groups.names(count))
     for _ in range(READ_ROUNDS):
         for group in _handles(client, count):
             for _ in range(READS_IN_A_ROUND):
                 await group.read(Orders.get(0), timeout=60)
         await asyncio.sleep(PAUSE_SECONDS)
+    at_the_node = (await probes.counters(client, groups.names(count)))["reads"] - before["reads"]
+    return 1 - at_the_node / (READ_ROUNDS * READS_IN_A_ROUND * max(count, 1))
 
 
 async def write(client: paxos.Client, count: int, rows: int, writes: int, in_flight: int) -> None:
@@ -35,8 +38,3 @@ async def write(client: paxos.Client, count: int, rows: int, writes: int, in_fli
 
     handles = _handles(client, count)
     await asyncio.gather(*[repeat(handles[number % len(handles)]) for number in range(in_flight)])
-
-
-async def shared_groups(client: paxos.Client, count: int) -> int:
-    """Returns the number of these groups in which a read was local."""
-    return sum([await local_reads(group) > 0 for group in _handles(client, count)])

@@ -70,10 +70,7 @@ class NodeAndWorker(Cluster):
     async def share(self, subject: str, count: int) -> None:
         await self.ask(shared_rows.read, count=count)
         await self.rest()
-        await self.ask(shared_rows.read, count=count)
-        self.figures[f"{subject}: groups with local reads"].append(
-            await self.ask(shared_rows.shared_groups, count=count)
-        )
+        self.figures[f"{subject}: local reads, %"].append(100 * await self.ask(shared_rows.read, count=count))
         self.figures[f"{subject}: resident MB"].append(self._node.memory_info().rss / 1e6)
 
     async def write(self, subject: str, count: int, rows: int, writes: int) -> None:

@@ -97,9 +97,12 @@ class WorkerCluster(Cluster):
         if grown["syncs"]:
             figures["syncs_per_value"] = grown["syncs"] / all_writes
         if grown["proposed_values"]:
+            local = max(
+                1 - grown["reads"] / (all_reads + other_reads), 0
+            )  # the workers' own counts come a second later
             figures |= {
                 "rtts_per_value": grown["rounds"] / grown["proposed_values"], "elections": grown["elections"],
-                "messages_per_call": grown["frames_sent"] / calls, "local_share": grown["local"] / (all_reads + other_reads),
+                "messages_per_call": grown["frames_sent"] / calls, "local_share": local,
             }  # fmt: skip
         # The dynamic loader only warns if it cannot preload a library, and a server might find a way around the relay.
         if 1000 * figures["write_p50_ms"] < mix.disk_delay_us + FAR_ROUND_TRIP_US * (mix.network == "far"):
@@ -165,9 +168,8 @@ class WorkerNodes(WorkerCluster, Harness):
         await self._replace_workers(await self._leader(), self._seen_from)
 
     async def counters(self) -> Counter[str]:
-        nodes = [*self._nodes.values()]
-        total = sum(map(Counter, await self._at(nodes, probes.counters, groups=[])), Counter())
-        return total + Counter(syncs=total["log_writes"] / NODES, local=sum(await self._at(nodes, orders.local_reads)))
+        total = sum(map(Counter, await self._at([*self._nodes.values()], probes.counters, groups=[])), Counter())
+        return total + Counter(syncs=total["log_writes"] / NODES)
 
     async def _beside(self, mix: Mix, begin: float, end: float) -> int:
         """The nodes of a real cluster take turns with their checkpoints, too."""

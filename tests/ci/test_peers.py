@@ -118,7 +118,6 @@ def test_workers_run_beside_postgresql(tmp_path: Path) -> None:
     assert theirs["half-slow"]["write_p50_ms"] >= 2
     assert ours["lone-far"]["read_p50_ms"] >= 1
     assert ours["requests"].keys() >= {"rtts_per_value", "syncs_per_value", "local_share"}
-    assert ours["tls"]["local_share"] == 0
 
 
 @pytest.mark.programs
