@@ -143,7 +143,7 @@ cdef class ClientSession(ProcessBound):
     cdef readonly object node_id, moves
     cdef readonly double heard_at
     cdef public double round_trip
-    cdef public object write
+    cdef public object writer
     cdef object clock, parser, buffer
     cdef double patience
     cdef Py_ssize_t number              # of the newest call
@@ -163,8 +163,8 @@ cdef class ClientSession(ProcessBound):
         self.heard_at = self.received_at = self.progress_at = -INFINITY
         self.probed_at = INFINITY
 
-    def begin(self, write):
-        self.write, self.open, self.is_usable = write, True, True
+    def begin(self, writer):
+        self.writer, self.open, self.is_usable = writer, True, True
 
     def accept(self, node, moves):
         self.cluster, self.node_id, self.crowded, self.moves = node.cluster_token, node.node_id, node.crowded, moves
@@ -209,7 +209,7 @@ cdef class ClientSession(ProcessBound):
             self.on_busy()
         if is_alone:
             self.busy_since = now
-            self.write(data)
+            self.writer.write(data)
         else:                           # the calls of one iteration of an event loop share a write
             self.unflushed.append(data)
             if len(self.unflushed) == 1:
@@ -220,7 +220,7 @@ cdef class ClientSession(ProcessBound):
         if self.is_forked():
             self.on_fork()
         elif self.open:
-            self.write(data)
+            self.writer.write(data)
 
     cpdef take(self, Call call):
         if self.calls.get(call.number) is not call:
@@ -339,7 +339,7 @@ cdef class ClientSession(ProcessBound):
         if probes and self.calls and self.open and self.cluster is not None:
             if self.probed_at == INFINITY and now >= self.busy_since + second:
                 self.probed_at = now
-                self.write(PROBE)
+                self.writer.write(PROBE)
         cdef double quiet_since = max(self.received_at, self.busy_since)
         cdef bint is_silent = self.open and now >= max(self.probed_at, quiet_since + second) + second + self.round_trip
         for call in list(self.calls.values()):
@@ -365,7 +365,7 @@ cdef class ClientSession(ProcessBound):
         is_cancelled = getattr(call.completion, "is_cancelled", None)
         if is_cancelled is not None and is_cancelled():
             call.withdrawn_on = self
-            self.write(packed((b"CALL", 1 + PROBE_ID, b"", b"PING", b"1", b"WITHDRAW", call.number)))
+            self.writer.write(packed((b"CALL", 1 + PROBE_ID, b"", b"PING", b"1", b"WITHDRAW", call.number)))
 
     cdef double deadline(self, Call call) noexcept:
         """Progress restarts the library's own timeouts, but never a caller's timeout."""
@@ -409,7 +409,7 @@ cdef class ClientSession(ProcessBound):
             self.on_end()
 
     def lose(self, str why):
-        self.open, self.write = False, None
+        self.open, self.writer = False, None
         self.retire()
         for call in list(self.calls.values()):
             self.fail(call, Failure.BROKEN, self.end_reason or why)

@@ -67,7 +67,7 @@ class NodeConnection(ClientSession, asyncio.BufferedProtocol):
 
     def connection_made(self, transport: Any) -> None:
         self.transport, self.dialer.connections[self] = transport, None
-        self.begin(transport.write)
+        self.begin(transport)
         if not self.dialer.owner.opened():
             self.end()
 

@@ -18,6 +18,7 @@ import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from types import SimpleNamespace
 from typing import Any, Final
 from weakref import WeakValueDictionary
 
@@ -78,7 +79,7 @@ class Line(ClientSession):
                 self.socket.do_handshake()  # a separate step, so that a fork meanwhile finds `self.socket`
         self.socket.setblocking(False)
         self.poller.register(self.socket, select.POLLIN)
-        self.begin(self.socket.sendall)
+        self.begin(SimpleNamespace(write=self.socket.sendall))
         if not isinstance(endpoint, str) and (arguments := credentials.args()):
             await authenticate(ask, arguments, node_tag(beside.cluster or "", beside.node_id))
         node = Identity.of(await ask("HELLO", VERSION))

@@ -250,7 +250,9 @@ class ClientLink:
         self.closed = True
         self.collector.send_all()  # the link is closed, so `begin` fails the collected calls
         self.router.end()
-        for each in (*self.dialer.connections, *self._separate_links):
-            each.end()
+        for connection in list(self.dialer.connections):
+            connection.end()
+        for link in self._separate_links:
+            link.end()
         for run in list(self._later):
             run()

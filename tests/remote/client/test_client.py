@@ -240,7 +240,7 @@ def test_many_calls_share_writes_in_both_directions(tmp_path: Path) -> None:
         assert client._link.router.home.own is not None
         assert node._server is not None
         own = client._link.router.home.own
-        own.write = counted("client", own.transport).write
+        own.writer = counted("client", own.transport)
         (connection,) = node._server.connections
         connection.outbox.writer = counted("node", connection.transport)
         await asyncio.gather(*[client.propose(b"%d" % i) for i in range(1000)])

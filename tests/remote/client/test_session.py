@@ -28,7 +28,7 @@ class Played(ClientSession):
         self.now, self.wire, self.failures = 0.0, hiredis.Reader(), list[tuple[Failure, Any]]()
         self.route = SimpleNamespace(seen=None, shown=None, requests=0, leader_id=1)
         super().__init__("node:1", lambda: self.now)
-        self.begin(self.wire.feed)
+        self.begin(SimpleNamespace(write=self.wire.feed))
         self.accept(Identity("cluster", node_id=1), moves)
 
     def on_failure(self, call: Call, failure: Failure, reason: object) -> None:
