@@ -322,7 +322,8 @@ cdef class ClientSession(ProcessBound):
     cdef report_no_leader(self, double now):
         for call in list(self.calls.values()):
             # A call stays for its last second, so that it gets the reason from a node.
-            if call.until + call.hold > now + failures.SILENT_SECONDS and self.calls.get((<Call>call).number) is call:
+            has_time = call.until + call.extension + call.hold > now + failures.SILENT_SECONDS
+            if has_time and self.calls.get((<Call>call).number) is call:
                 self.on_failure(call, Failure.NO_LEADER, "it knows no leader")
 
     # -- time

@@ -111,6 +111,11 @@ def test_when_a_node_is_silent(script: dict[float, object], round_trip: float, f
     assert [words[3] for words in session.requests()] == [b"X"] + [b"PING"] * probes
 
 
+def test_an_attempt_with_an_extension_learns_that_its_node_has_no_leader() -> None:
+    (session := Played()).call(2, Kind.FIRST_ATTEMPT, extension=8)
+    assert session.first_failure({1.1: CUT_OFF}, probes=True) == (1.1, Failure.NO_LEADER)
+
+
 def test_a_call_stays_at_a_node_without_a_leader_for_its_last_second() -> None:
     (session := Played()).call(2)
     assert session.first_failure({1.1: CUT_OFF}, probes=True) == (2.5, Failure.LATE)
