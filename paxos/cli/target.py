@@ -38,6 +38,7 @@ _WHICH_ADDRESS: Final = "Name the address that a running node has as serve, not 
 #: Maps a phrase in the error of a failed connection to advice. The first match wins.
 _ADVICE: Final = {
     "this node waits": "Its log says more",
+    "the node speaks version": "Use the command line of the release that this node runs, or name another node",
     "needs TLS": "Give --tls-ca FILE",
     "password": "Give the password with --password-file FILE or in PAXOS_PASSWORD, and its user with --user",
     "alert certificate expired": "Renew --tls-cert, or its authority in access.client_ca. If both are valid, correct the clocks",

@@ -35,6 +35,10 @@ def writers(*nodes: int) -> list[str]:
     return [f"{name}-{node}" for node in nodes for name in ("keyed", "client", "journal")] + ["sql-1"] * (1 in nodes)
 
 
+def writers_of_workers(*nodes: int) -> list[str]:
+    return [f"{name}-{node}" for node in nodes for name in ("typed", "bytes")] + ["sql-2"] * (2 in nodes)
+
+
 def holds_object(recorded: Path) -> bool:
     """Whether the release of a format has stored the object that ledger.py tries to put under ``Any``."""
     return numbers_of(recorded) < (12,)
@@ -56,6 +60,8 @@ class Cluster:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
+        #: By their node. 0: a remote worker, which has all addresses.
+        self.workers: dict[int, subprocess.Popen[bytes]] = {}
         addresses = {node: f"127.0.0.1:{port}" for node, port in zip(NODES, free_ports(3), strict=True)}
         (folder / "cluster.json").write_text(json.dumps(addresses))
 
@@ -63,6 +69,23 @@ class Cluster:
         for node in nodes:
             words = [sys.executable, "-P", ledger.__file__, str(self.folder), str(node)]
             self.processes[node] = subprocess.Popen(words, env=os.environ | {"PYTHONPATH": str(release)})
+
+    def serve_at_ports(self) -> None:
+        addresses = {node: f"127.0.0.1:{port}" for node, port in zip(NODES, free_ports(3), strict=True)}
+        (self.folder / "serve.json").write_text(json.dumps(addresses))
+
+    def start_worker(self, release: Path, node: int) -> None:
+        words = [sys.executable, "-P", ledger.__file__, str(self.folder), str(node), "worker"]
+        self.workers[node] = subprocess.Popen(words, env=os.environ | {"PYTHONPATH": str(release)})
+
+    def stop_worker(self, node: int) -> None:
+        self.workers[node].terminate()
+        assert self.workers.pop(node).wait(DEADLINE) == 0
+
+    def command(self, release: Path, *words: str) -> subprocess.CompletedProcess[str]:
+        """Runs the command line of a release."""
+        command, environment = [sys.executable, "-P", "-m", "paxos", *words], os.environ | {"PYTHONPATH": str(release)}
+        return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
 
     def kill(self, *nodes: int) -> None:
         for node in nodes:
@@ -77,15 +100,25 @@ class Cluster:
 
     def wait(self, check: Any, what: str) -> Any:
         def checked() -> Any:
-            assert {node: each.poll() for node, each in self.processes.items()} == dict.fromkeys(self.processes)
+            for running in self.processes, self.workers:
+                assert {node: each.poll() for node, each in running.items()} == dict.fromkeys(running)
             return check()
 
         return wait_until(checked, what, 3 * DEADLINE)
 
+    def _writers(self) -> list[str]:
+        return writers(*self.processes) + writers_of_workers(*self.workers)
+
     def let_write(self, more: int) -> None:
         """Waits until each writer of the running nodes has this many further acknowledgements."""
-        for writer, before in {each: acknowledged(self.folder, each) for each in writers(*self.processes)}.items():
+        for writer, before in {each: acknowledged(self.folder, each) for each in self._writers()}.items():
             self.wait(lambda: acknowledged(self.folder, writer) >= before + more, f"{writer} writes")  # noqa: B023
+
+    def lead_at(self, node: int) -> None:
+        """Makes a node the leader, and lets the writers meet it."""
+        (asked := self.folder / f"lead-{node}").touch()
+        self.wait(lambda: not asked.exists(), f"node {node} leads")
+        self.let_write(20)
 
     def crash(self, release: Path) -> None:
         """Runs a new cluster, and kills it under load. Node 3 dies first, so it lacks more than the others' logs have."""
@@ -105,14 +138,16 @@ class Cluster:
 
     def check_alarms(self) -> None:
         for node in self.processes:
-            with self.client(node) as client:
-                assert not [(node, kind) for kind in HARM if client.status().alarms.get(kind)]
+            assert not HARM.intersection((self.folder / f"alarms-{node}").read_text().split()), node
 
     def finish(self, *, has_object: bool) -> None:
         """Checks that each node and the archive have exactly the acknowledged writes. Stops the nodes."""
         self._wait_until_compared()
         (self.folder / "pause").touch()
-        self.wait(lambda: all((self.folder / f"paused-{each}").exists() for each in writers(*NODES)), "the load ends")
+        self.wait(lambda: all((self.folder / f"paused-{each}").exists() for each in self._writers()), "the load ends")
+        self._expected = {writer: acknowledged(self.folder, writer) for writer in self._writers()}
+        for node in list(self.workers):
+            self.stop_worker(node)
         for node in NODES:
             with self.client(node) as client:
                 self._check_data(client, serve_address(self.folder, node), has_object)
@@ -139,9 +174,11 @@ class Cluster:
         try:
             with closing(paxos.sql.connect(serve, "sql", timeout=DEADLINE)) as db:
                 (counts["sql-1"],) = db.execute("select count(*) from entries").fetchone()
+                if "sql-2" in self._expected:
+                    (counts["sql-2"],) = db.execute("select count(*) from others").fetchone()
         finally:
             paxos.sql.disconnect()
-        assert counts == {writer: acknowledged(self.folder, writer) for writer in writers(*NODES)}
+        assert counts == self._expected
 
 
 @contextmanager
@@ -152,3 +189,6 @@ def new_cluster() -> Iterator[Cluster]:
             yield cluster
         finally:
             cluster.kill(*cluster.processes)
+            for worker in cluster.workers.values():
+                worker.kill()
+                worker.wait()

@@ -1,4 +1,5 @@
 """A node of a service that writes to itself until it is killed: ``python ledger.py FOLDER NODE``. cluster.py runs three of them.
+``python ledger.py FOLDER NODE worker`` is a process that only has a client. With the node 0, it has all addresses.
 
 This program stands for the code of a user, and runs on the release of each format. So change nothing in its classes, and use
 only names that format 10 had. Each *writer* counts upwards, and appends each acknowledged number to a file of its own.
@@ -6,6 +7,7 @@ only names that format 10 had. Each *writer* counts upwards, and appends each ac
 
 import itertools
 import json
+import operator
 import os
 import signal
 import sqlite3
@@ -130,7 +132,8 @@ OPTIONS: dict[str, Any] = {
 
 
 def serve_address(folder: Path, node_id: int) -> str:
-    return f"unix:{folder}/{node_id}.sock"
+    addresses = json.loads(file.read_text()) if (file := folder / "serve.json").exists() else {}
+    return str(addresses.get(str(node_id), f"unix:{folder}/{node_id}.sock"))
 
 
 def acknowledged(folder: Path, writer: str) -> int:
@@ -145,12 +148,12 @@ def _retried(call: Callable[[], Any]) -> Any:
         time.sleep(0.02)
 
 
-def _write(folder: Path, writer: str, call: Callable[[str, int], int]) -> None:
+def _write(folder: Path, writer: str, call: Callable[[str, int], int], repeat: Callable[..., Any] = _retried) -> None:
     """After a kill, the first call repeats one whose outcome is unknown. While the file ``pause`` exists, no other one begins."""
     try:
         with (folder / "acks" / writer).open("ab", buffering=0) as acks:
             for number in itertools.count(acknowledged(folder, writer) + 1):
-                assert (result := _retried(partial(call, writer, number))) == number, (writer, number, result)
+                assert (result := repeat(partial(call, writer, number))) == number, (writer, number, result)
                 acks.write(b".")
                 time.sleep(0.02)
                 while (folder / "pause").exists():
@@ -173,11 +176,26 @@ def _set_up(node: paxos.SyncNode) -> None:
         _retried(partial(node.execute, Ledger.note("object", Note("kept"))))
 
 
-def _insert(serve: str, writer: str, number: int) -> int:
+def _insert(serve: str, writer: str, number: int, table: str = "entries") -> int:
     with closing(paxos.sql.connect(serve, "sql")) as db, db:
-        db.execute("create table if not exists entries (number integer primary key)")
-        db.execute("insert or ignore into entries values (?)", [number])
-        return int(db.execute("select count(*) from entries").fetchone()[0])
+        db.execute(f"create table if not exists {table} (number integer primary key)")
+        db.execute(f"insert or ignore into {table} values (?)", [number])
+        return int(db.execute(f"select count(*) from {table}").fetchone()[0])
+
+
+def _hand_over(folder: Path, node: paxos.SyncNode, node_id: int) -> None:
+    """If a file ``lead-N`` exists, gives node N the groups of the workers. That node then removes the file."""
+    while True:
+        time.sleep(0.1)
+        for file in folder.glob("lead-*"):
+            wanted, groups = int(file.name[-1]), (node, node.group("journal"))
+            with suppress(paxos.PaxosError):
+                leaders = [group.status().leader_id for group in groups]
+                if leaders == [wanted] * 2 and wanted == node_id:
+                    file.unlink()
+                for group, leader in zip(groups, leaders, strict=True):
+                    if leader == node_id != wanted:
+                        group.admin.transfer(wanted)
 
 
 def main(folder: Path, node_id: int) -> None:
@@ -185,6 +203,8 @@ def main(folder: Path, node_id: int) -> None:
     cluster = {int(id_): address for id_, address in json.loads((folder / "cluster.json").read_text()).items()}
     serve = serve_address(folder, node_id)
     options = OPTIONS | {"node_id": node_id, "cluster": cluster, "serve": serve, "archive": folder / "archive"}
+    alarms = (folder / f"alarms-{node_id}").open("w", buffering=1)  # a client of another release could not ask for them
+    options["on_alarm"] = lambda alarm: alarms.write(f"{alarm.kind}\n")
     with paxos.SyncNode.open(folder / str(node_id), **options) as node:
         if node_id == 1 and not (folder / "acks").exists():
             _set_up(node)
@@ -193,6 +213,7 @@ def main(folder: Path, node_id: int) -> None:
             time.sleep(0.05)
         client = _retried(partial(paxos.connect_sync, [serve_address(folder, each) for each in cluster]))
         journal = node.group("journal")
+        threading.Thread(target=_hand_over, args=(folder, node, node_id), daemon=True).start()
         calls: dict[str, Callable[[str, int], int]] = {
             "keyed": lambda writer, number: node.execute(Ledger.add(writer), key=f"{writer} {number}"),
             "client": lambda writer, number: client.execute(Ledger.enter(writer, number)),
@@ -205,6 +226,30 @@ def main(folder: Path, node_id: int) -> None:
     os._exit(0)
 
 
+def work(folder: Path, node_id: int) -> None:
+    """Any error of the client ends this process. Only the writer of SQL repeats its calls."""
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+    addresses = [serve_address(folder, each) for each in ([node_id] if node_id else [1, 2, 3])]
+    client = paxos.connect_sync(addresses, timeout=DEADLINE)
+    journal = client.group("journal")
+
+    def write_and_read(writer: str, number: int) -> int:
+        journal.execute(writer.encode(), key=f"{writer} {number}", timeout=DEADLINE)
+        return int(json.loads(journal.read(b"", timeout=DEADLINE))[writer])
+
+    calls: dict[str, Callable[[str, int], int]] = {
+        "typed": lambda writer, number: client.execute(Ledger.enter(writer, number), timeout=DEADLINE),
+        "bytes": write_and_read,
+    }
+    for name, call in calls.items():
+        threading.Thread(target=_write, args=(folder, f"{name}-{node_id}", call, operator.call), daemon=True).start()
+    if node_id == 2:
+        insert = partial(_insert, addresses[0], table="others")
+        threading.Thread(target=_write, args=(folder, "sql-2", insert), daemon=True).start()
+    signal.sigwait([signal.SIGTERM])
+    os._exit(0)
+
+
 if __name__ == "__main__":
     assert Path(paxos.__file__).parents[1].samefile(os.environ["PYTHONPATH"]), "this is another release"
-    main(Path(sys.argv[1]), int(sys.argv[2]))
+    (work if sys.argv[3:] == ["worker"] else main)(Path(sys.argv[1]), int(sys.argv[2]))

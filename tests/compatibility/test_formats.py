@@ -48,8 +48,10 @@ def address() -> str:
 
 @pytest.mark.parametrize("recorded", ROLLING, ids=lambda folder: folder.name)
 def test_this_build_shares_a_version_of_each_protocol_with_the_release(noted: dict[str, Any]) -> None:
+    """Version 16 of the clients has an upgrade step instead, which test_old_releases.py follows."""
     for protocol, (oldest, newest) in spoken().items():
-        assert oldest <= noted["versions"][protocol][1] <= newest, protocol
+        theirs = noted["versions"][protocol][1]
+        assert oldest <= theirs <= newest or (protocol, theirs, newest) == ("clients", 15, 16), protocol
 
 
 def test_the_directory_is_verified(directory: Path) -> None:

@@ -3,6 +3,8 @@
 The builds stay in ``build/formats/``. They need the history of the repository.
 """
 
+import itertools
+import json
 import os
 import subprocess
 import sys
@@ -11,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from compatibility.cluster import NODES, holds_object, new_cluster
-from compatibility.ledger import DEADLINE
+from compatibility.cluster import NODES, Cluster, holds_object, new_cluster
+from compatibility.ledger import DEADLINE, serve_address
 from compatibility.versions import FORMATS, PRESENT, ROLLING, content
 from paxos.native.engine.formats import NEWEST_FORMAT
 from sources import TOP
@@ -79,6 +81,67 @@ def test_nodes_upgrade_one_at_a_time_and_go_back(recorded: Path) -> None:
             client.admin.upgrade(timeout=DEADLINE)
             cluster.wait(lambda: client.status().format == NEWEST_FORMAT, "the newest format is in force")
         cluster.let_write(10)
+        cluster.finish(has_object=False)
+
+
+def install(cluster: Cluster, release: Path, node: int) -> None:
+    (cluster.kill if node == 2 else cluster.stop)(node)
+    cluster.let_write(3)
+    cluster.start(release, node)
+    cluster.let_write(10)
+    cluster.check_alarms()
+
+
+def check_command_line(cluster: Cluster, release: Path, *, own: int, other: int) -> None:
+    """It sees the whole cluster through a node of its own release. Another one answers it, or says why not."""
+    status = cluster.command(release, "status", "--json", "--at", serve_address(cluster.folder, own))
+    assert [member["node_id"] for member in json.loads(status.stdout)["members"]] == list(NODES), status.stderr
+    status = cluster.command(release, "status", "--at", serve_address(cluster.folder, other))
+    assert status.returncode in (0, 3) or (status.returncode == 1 and "version" in status.stderr), status.stderr
+
+
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("recorded", ROLLING, ids=lambda folder: folder.name)
+def test_remote_workers_change_their_release_after_one_node(recorded: Path) -> None:
+    """No call of the worker fails. It has all addresses, and meets leaders of both releases."""
+    before = built(recorded)
+    with new_cluster() as cluster:
+        cluster.serve_at_ports()
+        cluster.start(before, *NODES)
+        cluster.let_write(3)
+        cluster.start_worker(before, 0)
+        cluster.let_write(10)
+        for release in TOP, before, TOP:
+            install(cluster, release, 1)
+            cluster.lead_at(1)
+            check_command_line(cluster, before, own=2, other=1)
+            cluster.stop_worker(0)
+            cluster.start_worker(release, 0)
+            cluster.let_write(10)
+            cluster.lead_at(2)
+            check_command_line(cluster, release, own=1, other=2)
+            for node in 2, 3:
+                install(cluster, release, node)
+            before = release
+        cluster.finish(has_object=False)
+
+
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("recorded", ROLLING, ids=lambda folder: folder.name)
+def test_workers_on_a_unix_socket_restart_with_their_node(recorded: Path) -> None:
+    """No call of a worker fails. The one of node 2 also uses ``paxos.sql``."""
+    old = built(recorded)
+    with new_cluster() as cluster:
+        cluster.start(old, *NODES)
+        cluster.let_write(3)
+        for node in NODES:
+            cluster.start_worker(old, node)
+        cluster.let_write(10)
+        for release, node in itertools.product([TOP, old, TOP], NODES):
+            cluster.stop_worker(node)
+            install(cluster, release, node)
+            cluster.start_worker(release, node)
+            cluster.let_write(10)
         cluster.finish(has_object=False)
 
 
