@@ -45,6 +45,10 @@ class Shop(paxos.Replicated):
 
 
 class Plain(paxos.StateMachine):
+    def validate(self, value: bytes) -> None:
+        if value == b"bad":
+            descend(0, KeyError("k"))
+
     def apply(self, instance: int, value: bytes) -> bytes:
         return value
 
@@ -59,8 +63,10 @@ def frames(error: BaseException) -> list[tuple[str, int | None]]:
     if isinstance(error, paxos.CommandFailed):
         assert error.__cause__ is not None
         error = error.__cause__
+    if isinstance(error, paxos.InvalidValue):
+        error = error.__cause__ or Exception()
     assert not vars(error)
-    assert "at the node" not in str(error)
+    assert __name__ not in str(error)
     found = traceback.extract_tb(error.__traceback__)
     return [(each.name, each.lineno) for each in found if each.filename == f"<{__name__} at the node>"]
 
@@ -155,7 +161,7 @@ def test_a_failure_says_if_only_the_caller_declares_its_exception() -> None:
 
 @pytest.fixture
 def address(tmp_path: Path) -> Iterator[str]:
-    (acl := tmp_path / "acl").write_text("user tenant on >pw ~shop +@read +@write\nuser blind on >pw ~* +@write")
+    (acl := tmp_path / "acl").write_text('user tenant on >pw ~shop ~"" +@read +@write\nuser blind on >pw ~* +@write')
     with paxos.SyncNode.open(
         tmp_path / "data", node_id=1, cluster=book(1), state_machine=Plain, kinds={"shop": Shop}, mirror=False,
         serve=(at := book(1)[1]), access=paxos.Access(acl_file=acl),
@@ -172,6 +178,10 @@ def test_only_a_user_who_may_read_gets_frames(address: str, user: str) -> None:
                 with pytest.raises((Refusal, paxos.CommandFailed, paxos.PartialOutcome)) as caught:
                     write(client.group("shop"), command)
                 assert len(frames(caught.value)) == (2 if user == "tenant" else 0)
+        for write in WRITES.values():
+            with pytest.raises((paxos.InvalidValue, paxos.PartialOutcome)) as refused:
+                write(client, b"bad")
+            assert frames(refused.value)[1:] == [("descend", RAISE_LINE)] * (user == "tenant")
         if user == "blind":
             for value in b"\xc1e", b"\xc1t\xff\xff", b"\xc1e\x01":
                 assert client.execute(value) == value

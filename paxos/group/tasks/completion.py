@@ -288,7 +288,8 @@ async def in_batches(
                 continue
         except BatchRefused as refusal:
             if not outcomes:
-                raise next(filter(None, refusal.args)) from None
+                first = next(filter(None, refusal.args))
+                raise first from first.__cause__
             unsent = NotAvailable("another value of the call was refused, so this value was not executed")
             outcomes += [error or unsent for error in refusal.args] + [unsent] * (len(values) - end)
         except Exception as error:

@@ -15,11 +15,13 @@ import msgspec
 from paxos import errors
 from paxos.config import BOUNDS
 from paxos.errors import Applied, Overloaded, PartialOutcome, PaxosError, error_repr, error_text
-from paxos.group.tasks.completion import NotRun
+from paxos.group.tasks.completion import NotRun, copied
 from paxos.remote.rpc._packing import packed, size_if_bytes
 from paxos.remote.rpc.rpcs import BAD_REPLY
 from paxos.typed import outcomes
 from paxos.typed.codec.class_codec import ClassCodec
+from paxos.typed.codec.errors import Malformed, MissingResource
+from paxos.typed.frames import frames_of, traceback_of
 
 #: Version of the calls in :mod:`paxos.remote.server.server`. A client sends it first.
 VERSION: Final = 16
@@ -42,6 +44,7 @@ _ERRORS: Final[dict[str, type[Exception]]] = {
 _TABLE: Final = ClassCodec((), {})
 _WAIT: Final = "expected_wait="
 _BREAK: Final = "\N{LINE SEPARATOR}"  # stands for a line break in the text of an error
+_FRAMES: Final = "\N{PARAGRAPH SEPARATOR}"  # ends the text of an error, if frames follow
 _SHORT_RESULT_BYTES: Final = 256  # a result of this many bytes takes no more space than an error in its place
 
 
@@ -164,6 +167,13 @@ class Raised(PaxosError):
         return TypeError("the query has run, but this process cannot read its exception")
 
 
+def with_frames(error: BaseException) -> BaseException:
+    """Returns an error that is sent with the frames of its cause, such as an exception of ``validate``."""
+    if isinstance(error, PaxosError) and error.__cause__ is not None and (frames := frames_of(error.__cause__)):
+        vars(error := copied(error))[_FRAMES] = _FRAMES + _TABLE.encode_result(frames).hex()
+    return error
+
+
 def _encode_error(error: BaseException) -> bytes:
     name, text = type(error).__name__, error_text(error).removesuffix(errors.NotHere.ADVICE)
     if _ERRORS.get(name) is not type(error) and type(error) is not Raised:
@@ -172,11 +182,19 @@ def _encode_error(error: BaseException) -> bytes:
         text = f"{_WAIT}{error.expected_wait!r} {text}"
     # A line break would end the error early. The advice for a refused release has lines of code, so those must come back.
     between = _BREAK if isinstance(error, errors.VersionRefused) else " "
-    return f"-{name} {between.join(text.splitlines())}\r\n".encode("utf-8", "backslashreplace")
+    text = between.join(text.splitlines()) + vars(error).get(_FRAMES, "")
+    return f"-{name} {text}\r\n".encode("utf-8", "backslashreplace")
 
 
 def decode_error(text: str) -> Exception:
     """Returns the error of a reply."""
+    if _FRAMES in text:
+        text, _, frames = text.partition(_FRAMES)
+        error = decode_error(text)
+        with suppress(ValueError, Malformed, MissingResource):  # as a cause, because retries drop tracebacks
+            traceback = traceback_of(_TABLE.decode_result(bytes.fromhex(frames)))
+            error.__cause__ = Exception("the cause at the node").with_traceback(traceback)
+        return error
     name, _, message = text.partition(" ")
     with suppress(ValueError):  # a garbled error counts as an unknown one
         if name == Raised.__name__:

@@ -42,7 +42,7 @@ from paxos.node.calls.local_group import LocalNode
 from paxos.node.cluster.lookups import Reference
 from paxos.remote.rpc.addresses import give_up
 from paxos.remote.rpc.cluster_identity import Identity
-from paxos.remote.rpc.replies import MAX_VALUE_BYTES, encode
+from paxos.remote.rpc.replies import MAX_VALUE_BYTES, encode, with_frames
 from paxos.remote.rpc.rights import ANY_USER, CHANGE, EVERYBODY, FOR_PROGRAMS, READ, WRITE
 from paxos.remote.rpc.rpcs import RPCS, Scope
 from paxos.remote.server._dispatch import FEW_BYTES, Dispatcher, ReplyOutbox, ServedCall, size_of_call
@@ -271,7 +271,8 @@ class _Connection(Dispatcher, PortConnection, asyncio.BufferedProtocol):
 
     def shown(self, error: BaseException) -> BaseException:
         """Returns the error without any data that the user may not read. May be called on any thread."""
-        return error if self.user.reads_all else error_without_data(error)
+        error = error if self.user.reads_all else error_without_data(error)
+        return with_frames(error) if READ in self.user.commands else error
 
     def _log_operator_call(self, *args: bytes) -> None:
         """Logs an operator call and who made it. ``repr`` keeps a client from forging log lines."""
