@@ -15,6 +15,7 @@ import msgspec
 from paxos.errors import ConfigError, NotAvailable, OutcomeUnknown
 from paxos.group.members.member_table import ChangeKind, Members
 from paxos.group.members.placement import GroupMove, RebalancePlan
+from paxos.group.tasks.verdict import Verdict, judged
 from paxos.remote.rpc.rights import ANY_USER, CREATE, STATUS
 from paxos.status import FailedValue, GroupInfo, Leader, NodeStatus, UnusedData
 
@@ -77,7 +78,7 @@ class Rpc:
             return msgspec.json.decode(result, type=self.result)
         except (msgspec.DecodeError, ValueError, TypeError, AttributeError, RecursionError) as error:
             error_type = NotAvailable if self.effect is RpcEffect.NONE else OutcomeUnknown
-            raise error_type(f"{BAD_REPLY}: {error}") from error
+            raise judged(error_type(f"{BAD_REPLY}: {error}"), Verdict.FINAL) from error
 
     def parse(self, data: bytes) -> dict[str, Any]:
         """Decodes the arguments from the output of :meth:`encode`. Raises ConfigError."""

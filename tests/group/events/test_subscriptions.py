@@ -327,10 +327,10 @@ def test_idle_groups_of_a_client_share_the_sign_of_life_of_their_node() -> None:
         subscriptions = [await group.events().__aenter__() for group in groups]
         await sim.sleep(1)
         wire = client._link.router.home.own
-        calls = wire._number
+        sim.connections.watch_requests((sent := bytearray()).extend)
         await sim.sleep(30)
         assert client._link.router.home.own is wire
-        assert wire._number - calls <= 11
+        assert 0 < sent.count(b"EVENTS") <= 11
         wire.transport.silence()
         await sim.node(2).group("7").execute(Board.say())
         assert await subscriptions[7].get(6) is not None
