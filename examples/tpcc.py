@@ -157,6 +157,7 @@ Row = Warehouse | District | Customer | History | Order | OrderLine | Item | Sto
 
 
 class Wholesale(paxos.Replicated):
+    local_queries = True
     items: paxos.Table[int, Item]
     warehouses: paxos.Table[int, Warehouse]
     stock: paxos.Table[tuple[int, int], Stock]  # w, item

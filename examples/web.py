@@ -62,6 +62,7 @@ class SeatTaken(Exception):
 
 
 class Venue(Outbox[Mail]):
+    local_queries = True
     emits = Booked
     bookings: paxos.Table[tuple[str, str], Booking]  # by show and seat
 

@@ -230,10 +230,12 @@ def is_from_signal(error: BaseException) -> bool:
 
     This is for the calls of a typed class. If such a call's own ``sys.exit()`` counted, it would end one leader after the other.
     """
-    if not ends_process(error):
-        return False
-    frames = (frame for frame, _ in traceback.walk_tb(error.__traceback__))
-    return isinstance(error, KeyboardInterrupt) or any(map(_handles_signal, frames))
+    return ends_process(error) and (isinstance(error, KeyboardInterrupt) or is_from_handler(error))
+
+
+def is_from_handler(error: BaseException) -> bool:
+    """Returns whether a signal handler has raised an exception, of any class."""
+    return any(_handles_signal(frame) for frame, _ in traceback.walk_tb(error.__traceback__))
 
 
 def _handles_signal(frame: FrameType) -> bool:

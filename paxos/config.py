@@ -283,9 +283,9 @@ class Options:
     """The name that this node shares with the nodes that may fail together with it, such as a rack or a data centre. The cluster
     puts the voters of a group into different zones. Default: the host of its address in ``cluster``. See ``paxos help grow``."""
     build: str | None = None
-    """The name of the code that this node runs, such as a version or a commit. It decides nothing: ``paxos status`` and a metric
-    only show it. Default: a hash of the source files of the state machines, without the modules that they import. See
-    ``paxos help monitor``."""
+    """The name of the code that this node runs, such as a version or a commit. ``paxos status`` and a metric show it. A client
+    runs queries itself only if its ``PAXOS_BUILD`` is the same. Default: a hash of the source files of the state machines,
+    without the modules that they import. See ``paxos help monitor``."""
     stuck_limit: float = _number(15.0, Bounds(0.1, 3600, "seconds"))
     """A leader gives up the leadership if new chosen values wait for its Python code for longer than this time. Keep it above
     the ``time_limit`` of your classes, so that an interrupted call causes no elections."""

@@ -1,8 +1,14 @@
 """The status of a node, and of its groups."""
 
 from dataclasses import dataclass, field
+from typing import Literal
 
 __all__ = ["BackupInfo", "GroupInfo", "Leader", "NodeStatus"]
+
+#: Where a client's read of a typed class has run: in the client, or else why at a node.
+LocalReadOutcome = Literal[
+    "local", "not_declared", "not_shared", "no_right", "other_build", "not_mapped", "node_behind", "needs_node"
+]
 
 
 def id_of(cluster_token: str) -> str:
@@ -216,6 +222,9 @@ class NodeStatus:
     the node's uptime."""
     lease_shared: bool = False
     """Whether the voters share the leader's lease; see :meth:`Admin.set_lease`."""
+    local_reads: dict[str, int] = field(default_factory=dict)
+    """Provisional. The reads of typed classes that the clients of this node have reported, in all groups: ``local`` if a client
+    has run them itself, and otherwise by reason; see ``paxos help other-processes``. Only clients of ``paxos run`` report."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,6 +19,7 @@ class EmailTaken(Exception):
 
 
 class Accounts(Lock):  # a paxos.Replicated that also has locks
+    local_queries = True  # the queries are short, so the workers may run them
     users: paxos.Table[str, User]  # by e-mail address
     by_joined = paxos.Index[User]("users", "joined")
 
@@ -33,6 +34,6 @@ class Accounts(Lock):  # a paxos.Replicated that also has locks
     def user(self, email: str) -> User | None:
         return self.users.get(email)
 
-    @paxos.query
+    @paxos.query(local=False)  # this one may read many rows
     def joined_since(self, time: datetime) -> int:
         return sum(1 for _ in self.by_joined.keys(start=(time,)))

@@ -7,7 +7,7 @@ import os
 import secrets
 import socket
 from collections.abc import AsyncIterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from datetime import UTC, datetime, timedelta
 from typing import Annotated
 
@@ -16,6 +16,7 @@ from apscheduler.schedulers.asyncio import AsyncIOScheduler
 from fastapi import FastAPI, Header, HTTPException, Request
 from fastapi.responses import JSONResponse
 from pydantic import BaseModel, Field
+from starlette.types import ASGIApp, Receive, Scope, Send
 
 import paxos
 from paxos.recipes import Lock
@@ -64,7 +65,18 @@ async def lifespan(app: FastAPI) -> AsyncIterator[None]:
         jobs.cancel()
 
 
+def share_reads(app: ASGIApp) -> ASGIApp:
+    """A middleware: the reads of one request ask the leader only once."""
+
+    async def handle(scope: Scope, receive: Receive, send: Send) -> None:
+        with paxos.request() if scope["type"] == "http" else nullcontext():
+            await app(scope, receive, send)
+
+    return handle
+
+
 app = FastAPI(lifespan=lifespan)
+app.add_middleware(share_reads)
 
 
 class Login(BaseModel):

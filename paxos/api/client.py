@@ -13,7 +13,7 @@ import weakref
 from asyncio import _get_running_loop  # asyncio exports it; it returns None outside a loop
 from collections.abc import Callable, Sequence
 from types import TracebackType
-from typing import Any, Self
+from typing import Any, ClassVar, Self
 
 from paxos.api.group import FirstGroup, SyncFirstGroup
 from paxos.api.opening import Opening
@@ -47,31 +47,33 @@ os.register_at_fork(after_in_child=_release_sockets)
 class _InLoop:
     """The connection of a :class:`Client`. Only the client and its groups refer to this object."""
 
+    is_blocking: ClassVar[bool] = False
+
     def __init__(self, link: ClientLink) -> None:
-        self._link = link
+        self.link, self.offers = link, link.offers
         self.begin: Callable[..., None] = link.begin
         self.post: Callable[..., None] = link.post
         _links.add(link)
 
     def __del__(self, at_exit: Callable[[], bool] = sys.is_finalizing) -> None:
         # At the exit, the globals of modules may be gone.
-        if not (at_exit() or self._link.leave_if_forked() or self._link.closed):
+        if not (at_exit() or self.link.leave_if_forked() or self.link.closed):
             with contextlib.suppress(RuntimeError):  # the loop is closed, so asyncio closes the sockets
-                self._link.loop.call_soon_threadsafe(self._link.when_idle, self._link.end)
+                self.link.loop.call_soon_threadsafe(self.link.when_idle, self.link.end)
 
     def post_from_threads(self) -> Callable[..., None]:
-        self._link.refuse_fork()
+        self.link.refuse_fork()
 
         def post(begin: Callable[..., None], done: Completion, /, *arguments: object) -> None:
             try:
-                self._link.loop.call_soon_threadsafe(self._link.post, begin, done, *arguments)
+                self.link.loop.call_soon_threadsafe(self.link.post, begin, done, *arguments)
             except RuntimeError:
                 complete_with(done, NodeClosed("the event loop of this client was closed"))
 
         return post
 
     def refuse_own_thread(self) -> None:
-        if _get_running_loop() is self._link.loop:
+        if _get_running_loop() is self.link.loop:
             raise RuntimeError("this call would block the event loop that must end it. Make it on another thread")
 
 
@@ -162,6 +164,7 @@ class _ClientThread:
     Only the client and its groups refer to this object. When they are gone, the thread ends after the last call.
     """
 
+    is_blocking: ClassVar[bool] = True
     _made: LinkThread | None = None
 
     def __init__(self, addresses: str | Sequence[str], timeout: float, credentials: UserCredentials) -> None:
@@ -169,6 +172,7 @@ class _ClientThread:
         self._credentials = credentials
         self._timeout = timeout
         self._cluster_identity = ClusterIdentity()  # a forked child stays in the cluster of its parent
+        self.offers = self._cluster_identity.offers
         self._locks: dict[int, threading.Lock] = {}  # by process. With `setdefault`, racing threads share one lock
         self._closed = False
         self._own()
@@ -176,6 +180,10 @@ class _ClientThread:
     def __del__(self, at_exit: Callable[[], bool] = sys.is_finalizing) -> None:
         if not at_exit() and self._made is not None:
             self._made.release()
+
+    @property
+    def link(self) -> ClientLink | None:
+        return None if (made := self._made) is None or made.forked else made.link
 
     def _lock(self) -> threading.Lock:
         """Returns the lock for ``_made``. It is created lazily, because a gunicorn worker loads gevent only after the fork."""
@@ -207,11 +215,11 @@ class _ClientThread:
         except NodeClosed as error:  # as after a `close` during this call
             complete_with(done, error)
             return
-        if type(done) is ThreadAnswer:  # this thread would block anyway, so try to send from it directly
-            if begin is writes.execute and made.direct.execute(done, *arguments):
-                return
-            if begin is writes.read and made.direct.read(done, *arguments):
-                return
+        # This thread would block anyway, so try to send from it directly. `paxos.request` may have wrapped the `done` of a read.
+        if begin is writes.execute and type(done) is ThreadAnswer and made.direct.execute(done, *arguments):
+            return
+        if begin is writes.read and made.direct.read(done, *arguments):
+            return
         made.post(begin, done, *arguments)
 
     def post_from_threads(self) -> Callable[..., None]:

@@ -67,15 +67,10 @@ class _Confirmation:
     """That of one group. ``source`` is its node or client, or None if the block has read it through several."""
 
     source: object
-    linearizable: bool = False
-    lease: bool = False
+    has_come: bool = False
 
-    def by_linearizable(self, answer: object) -> object:
-        self.linearizable = self.lease = True
-        return answer
-
-    def by_lease(self, answer: object) -> object:
-        self.lease = True
+    def take(self, answer: object) -> object:
+        self.has_come = True
         return answer
 
 
@@ -121,10 +116,10 @@ class RequestBlock(ProcessBound):
             if (confirmation := present.get(name) or present.setdefault(name, _Confirmation(source))).source != source:
                 confirmation.source = None  # neither source knows what the other one has shown
             elif consistency in ("linearizable", "lease") and max_staleness is None:
-                if confirmation.lease if consistency == "lease" else confirmation.linearizable:
+                if confirmation.has_come:
                     consistency = SEEN
-                else:
-                    done = Then(done, confirmation.by_lease if consistency == "lease" else confirmation.by_linearizable)
+                elif consistency == "linearizable":  # a lease trusts clocks, and later reads may not
+                    done = Then(done, confirmation.take)
         calls.read(done, queries, single, consistency, max_staleness, timeout, machine, with_cursor)
 
 
@@ -148,7 +143,7 @@ def request() -> contextlib.AbstractContextManager[None]:
 
     A confirmation lasts at most 100 ms, and ends with the block. Any write of the block, also a failed one, ends it for all
     groups. So does each lock, job or event that the block receives, and the start of a nested block. Recipes, and reads with a
-    cursor or without queries, never share one.
+    cursor or without queries, never share one. A read by ``"lease"`` uses one, but makes none.
 
     The block is a context variable. Tasks and ``asyncio.to_thread`` inherit it, until it ends. Other threads and forked children
     do not. It is also a block of :func:`paxos.sql.request`.

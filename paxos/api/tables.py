@@ -24,7 +24,7 @@ from paxos.typed.table_calls import (
     split_page,
 )
 from paxos.typed.tables.declared import indexes_of, key_hint, key_type
-from paxos.typed.tables.pins import IDLE_SECONDS
+from paxos.typed.tables.pins import IDLE_SECONDS, ScanConsistency
 from paxos.typed.tables.view import view_of
 
 
@@ -130,6 +130,7 @@ class _Pages:
         self._tables, self._name, self._table = tables, name, tables._table_of(name)
         self._bounds, self._limit = bounds, limit
         self._moment: Moment = None
+        self._stale = ScanConsistency("stale")
         self._has_ended, self._last = False, list[Any]()
         if isinstance(after, Row):
             if after.table != self._table or (self._table != name and after.index_key is None):
@@ -162,10 +163,10 @@ class _Pages:
         tables, reader = self._tables, _reader_of(self._tables._machine_class, self._name)
         encoding, recorded = reader.known
         call = "page_at", self._name, self._bounds, self._limit, self._moment, encoding, self._last
-        page = await tables._find(*call, consistency="linearizable" if self._moment is None else "stale")
+        page = await tables._find(*call, consistency="linearizable" if self._moment is None else self._stale)
         with suppress(VersionRefused):  # a refusal may have moved the client away from the node with the pin
-            page = page or await tables._read(*call, True, consistency="stale")
-        page = page or await tables._find(*call)  # the client may have moved to a node that lags
+            page = page or await tables._read(*call, True, consistency=self._stale)
+        page = page or await tables._find(*call, consistency=ScanConsistency("linearizable"))  # its next node may lag
         if page is None:
             raise NotAvailable(
                 f"{self._name} has changed during this read, and no node has kept its earlier rows. The node has gone, or the "

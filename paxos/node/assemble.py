@@ -60,6 +60,7 @@ from paxos.group.system.skip_list import SkipList
 from paxos.group.tasks.background import Guard, Shared
 from paxos.group.tasks.peers import Peers
 from paxos.group.tasks.runner import Tasks
+from paxos.machine.build import hash_of_sources, short_hash
 from paxos.machine.context import decimal_for_init
 from paxos.machine.statemachine import StateMachineFactory, extension_of, has_marks
 from paxos.node.certificate_expiry_and_renewal import CertificateAlarms
@@ -83,7 +84,6 @@ from paxos.node.hangs import Hangs
 from paxos.node.maintenance import Maintenance
 from paxos.node.node_runtime import NodeRuntime
 from paxos.node.platform import Platform
-from paxos.node.status.build import hash_of_sources, short_hash
 from paxos.node.status.survey import Survey
 
 if TYPE_CHECKING:
@@ -171,6 +171,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
         site.zone,
         build,
         short_hash(kind.encode() for kind in kinds.versions),
+        options.build,
     )
     scrub = Scrub(
         first.engine, first.tasks, first.checkpoints, options.tuning.scrub_rate, alarms,

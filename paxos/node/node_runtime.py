@@ -413,6 +413,7 @@ class NodeRuntime:
             subscribers=len(group.publisher.feeds), epoch=agreed.epoch, hangs=group.state.hangs,
             certificate_expires=0 if group.id else self.survey.certificates.expires,
             archive_lag=self.survey.archive_lag(), paused=agreed.context.paused, comparison_lag=self._comparisons.lag,
+            local_reads=self.survey.local_reads.copy(),
         )  # fmt: skip
 
     # -- the end: `settle`, `refuse_calls`, `note_shutdown_checksums`, `stop`, then the owner stops the engine, then `close`

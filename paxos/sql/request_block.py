@@ -3,7 +3,8 @@
 import contextlib
 from collections.abc import Iterator
 
-from paxos.api.request import BLOCK, new_block
+from paxos.api.request import new_block
+from paxos.group.tasks._pending import BLOCK
 from paxos.sql.session import Location
 
 #: By address and group: the oldest state that a block may read.

@@ -102,6 +102,9 @@ class Answerer:
     returns the error for a query that does not fit the class.
     """
 
+    is_at_caller: bool
+    """Whether the queries run in a client. There, the exception of a signal handler is no outcome of a query."""
+
     def __init__(
         self,
         calls: Decoder,

@@ -25,7 +25,7 @@ from paxos.typed.tables._transaction cimport TableTransaction
 import inspect
 from functools import partial
 
-from paxos.alarm import ends_process, is_from_signal
+from paxos.alarm import ends_process, is_from_handler, is_from_signal
 from paxos.typed.codec.call_codec import LACKED
 from paxos.typed.codec.class_codec import withholding
 from paxos.typed.codec.errors import Malformed, MissingResource, Unstorable
@@ -389,6 +389,7 @@ cdef class Answerer:
     cdef Decoder calls
     cdef TableTransaction transaction
     cdef object results, encode, check, refused
+    cdef public bint is_at_caller
 
     def __init__(self, Decoder calls not None, results, check, refused, TableTransaction transaction not None):
         self.transaction = transaction
@@ -450,6 +451,8 @@ cdef class Answerer:
                 if limit is not None:
                     limit.stop()
         except BaseException as error:
+            if self.is_at_caller and is_from_handler(error):
+                raise
             _free_variables(error)
             if ends_process(error) or isinstance(error, CorruptState):
                 raise

@@ -5,6 +5,7 @@ from functools import partial
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, ClassVar, cast
 
+import paxos.machine.build  # noqa: F401  (it notes the start of the process that imports the user's class, before any fork)
 from paxos.errors import ConfigError, InvalidValue
 from paxos.machine.calls import TypedCalls
 from paxos.machine.inspection import annotated_names

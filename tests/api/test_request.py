@@ -65,7 +65,7 @@ class Scene:
 
 
 def at_node_and_client(story: Callable[[Scene], Awaitable[None]]) -> Callable[..., None]:
-    @pytest.mark.parametrize("where", ["node"])
+    @pytest.mark.parametrize("where", ["node", "client"])
     def test(where: str) -> None:
         async def main() -> None:
             await cluster.execute(Shop.put("tea", 1))
@@ -98,13 +98,16 @@ async def test_only_the_first_read_of_a_group_asks_the_leader(scene: Scene) -> N
 
 
 @at_node_and_client
-async def test_a_confirmation_covers_no_other_group_and_no_stronger_read(scene: Scene) -> None:
+async def test_only_a_linearizable_read_of_the_same_group_confirms(scene: Scene) -> None:
     with paxos.request():
         await scene.count(consistency="stale")
         await scene.count(scene.caller.group("b"))
         await scene.count(consistency="lease")
-        assert await scene.shares(lambda: scene.count(consistency="lease"))
         assert not await scene.shares()
+    await scene.cluster.settle()
+    with paxos.request():
+        await scene.count()
+        assert await scene.shares(lambda: scene.count(consistency="lease"))
 
 
 @at_node_and_client
@@ -256,3 +259,25 @@ async def test_a_block_may_end_in_another_context(scene: Scene) -> None:
     await scene.count()
     contextvars.Context().run(block.__exit__, None, None, None)
     assert not await scene.shares()
+
+
+def test_a_block_never_goes_back_at_a_node_that_lags(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        await cluster.execute(Shop.put("tea", 1))
+        await cluster.settle()
+        leader = cluster.leader()
+        assert leader is not None
+        own = (await leader.status()).node_id
+        client = await cluster.connect(own, lagging := own % 3 + 1)
+        cluster.partition([lagging], [node for node in (1, 2, 3) if node != lagging])
+        await leader.execute(Shop.put("tea", 2))
+        with paxos.request():
+            assert await client.read(Shop.count("tea")) == 2
+            await cluster.crash(own)
+            reads = [client.read(Shop.count("tea"), consistency=each) for each in ("stale", "linearizable")]
+            stale, shared = await asyncio.gather(*reads, return_exceptions=True)
+        assert (stale, type(shared)) == (1, paxos.NotAvailable)
+
+    monkeypatch.setattr("paxos.api.request.CONFIRMED_SECONDS", 1e6)
+    with SimCluster(Shop, seed=1) as cluster:
+        cluster.run(main())

@@ -1,4 +1,4 @@
-"""Mutants of the reads that a worker runs itself (rule 95)."""
+"""Mutants of the reads that a worker runs itself (rules 95 and 100)."""
 
 from typing import Final
 
@@ -7,6 +7,7 @@ from mutation.mutant import Mutant
 __all__ = ["LOCAL_READS"]
 
 _TRACKING: Final = "test typed/tables/test_tracking.py::"
+_WORKER: Final = "test remote/client/test_local_reads.py::"
 
 LOCAL_READS: Final[tuple[Mutant, ...]] = (
     Mutant(
@@ -121,5 +122,37 @@ LOCAL_READS: Final[tuple[Mutant, ...]] = (
         " and lock.l_type != F_UNLCK",
         "",
         hunt="test native/engine/test_sharing.py::test_a_lease_ends_with_its_process_although_a_child_lives_on",
+    ),
+    Mutant(
+        "local-read-misses-own-write",
+        "100: a stale read in a worker misses a write of its client",
+        "remote/client/_local_reads.pyx:find_need",
+        "self.run(seen[2], False, False)",
+        "self.run(0, False, False)",
+        hunt=_WORKER + "test_a_stale_read_shows_what_its_client_has_written",
+    ),
+    Mutant(
+        "local-class-of-any-build",
+        "100: a worker runs the queries of another release",
+        "typed/local_classes.py:own_classes",
+        " and fingerprint(cls) == code",
+        "",
+        hunt=_WORKER + "test_another_or_an_unknown_build_leaves_the_queries_to_the_node",
+    ),
+    Mutant(
+        "local-query-in-own-decimals",
+        "100: a local query lacks the decimal context of the node",
+        "typed/local_classes.py:contexts",
+        "decimal.Context(**self.decimals | signals)",
+        "decimal.Context()",
+        hunt=_WORKER + "test_exceptions_and_surroundings_are_those_of_the_node",
+    ),
+    Mutant(
+        "local-scan-has-no-pin",
+        "100: a scan loses its version between two pages",
+        "remote/client/_local_reads.pyx:run",
+        "is_good and outcomes and type(self.consistency) is ScanConsistency and not is_pinned",
+        "False",
+        hunt=_WORKER + "test_a_scan_shows_one_version",
     ),
 )

@@ -14,6 +14,7 @@ import pytest
 
 import paxos.api.request
 import paxos.sql
+from paxos.group.tasks._pending import BLOCK
 from paxos.sql import MayBeCommitted, Unavailable, file, request
 from paxos.sql.session import SqlSession
 from process_cluster import DEADLINE, wait_until
@@ -123,7 +124,7 @@ def test_a_block_for_all_reads_affects_only_the_connections_that_ask_for_it(site
     real, asked = paxos.SyncGroup.read, []
 
     def read(group: paxos.SyncGroup, query: Any, **options: Any) -> Any:
-        asked.append(contextvars.copy_context().get(paxos.api.request.BLOCK))
+        asked.append(contextvars.copy_context().get(BLOCK))
         return real(group, query, **options)
 
     site.patch.setattr(paxos.SyncGroup, "read", read)

@@ -7,25 +7,12 @@ the node's code, and the checkpoint would have a state that no node ever had.
 import operator
 import os
 import sys
-import time
 from collections.abc import Iterable, Iterator
-from pathlib import Path
-from typing import Final
 
 from msgspec import Struct
 
-from paxos.syscalls import process_start
+from paxos.machine.build import BEGUN
 
-
-def _process_start() -> int:
-    """Returns the time in ns since the epoch at which this process has begun."""
-    try:
-        return process_start()
-    except OSError:
-        return time.time_ns()  # fall back to the time at which this module is imported
-
-
-_BEGUN: Final = _process_start()  # a forked process keeps the time of its parent, which may have imported the code
 _seen: dict[str, tuple[int, int]] = {}
 _modules: list[object] = []  # the modules at the latest call of `loaded_code`
 
@@ -44,12 +31,6 @@ def _identity(file: str) -> tuple[int, int]:
     except OSError:
         return 0, 0
     return found.st_ino, found.st_ctime_ns
-
-
-def replaced_since_start(file: Path) -> bool:
-    """Returns whether a file, or a symbolic link on its path, has changed since this process began. Raises OSError."""
-    links = [path.lstat() for path in (file, *file.parents) if path.is_symlink()]
-    return any(found.st_ctime_ns > _BEGUN for found in (file.stat(), *links))
 
 
 class CodeFiles(Struct, frozen=True):
@@ -81,4 +62,4 @@ def loaded_code() -> CodeFiles:
             if file not in _seen:
                 _seen[file] = _identity(file)
         _modules[:] = modules
-    return CodeFiles(_BEGUN, dict(_seen))
+    return CodeFiles(BEGUN, dict(_seen))

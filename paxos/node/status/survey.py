@@ -19,7 +19,7 @@ import threading
 from collections import Counter, deque
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, get_args
 
 from paxos.alarm import LIMITS, LastAlarm
 from paxos.errors import NodeClosed, printable
@@ -36,6 +36,7 @@ from paxos.node.cluster.timestamps import FAR_AHEAD_SECONDS
 from paxos.node.release import __version__
 from paxos.node.status.disk_capacity import DiskCapacity
 from paxos.node.status.limit_watcher import fullest
+from paxos.status import LocalReadOutcome
 
 #: A group counts as caught up while at most this number of chosen instances is not applied.
 MAX_LAG_INSTANCES: Final = 1000
@@ -97,9 +98,12 @@ class Survey:
         zone: str,
         build: str | None,
         kinds_hash: str,
+        named_build: str | None = None,
     ) -> None:
         self._zone = zone
-        self.build, self.kinds_hash = build, kinds_hash
+        self.build, self.kinds_hash, self.named_build = build, kinds_hash, named_build
+        #: As the clients have reported them.
+        self.local_reads: dict[str, int] = dict.fromkeys(get_args(LocalReadOutcome), 0)
         self.archive_lag, self._archive_id, self._comparison_lag = archive_lag, archive_id, comparison_lag
         self._engine = groups.first.engine.node
         self._free_space = free_space

@@ -12,6 +12,7 @@ from paxos.group.tasks._forks cimport ProcessBound
 import asyncio
 
 from paxos.group.tasks._pending import is_foreign
+from paxos.group.tasks._pending import SEEN
 from paxos.group.tasks.completion import complete_raised, complete_with, copied, nanoseconds
 
 cdef object running_loop = asyncio._get_running_loop       # None outside a loop, and in a forked child
@@ -184,7 +185,7 @@ def collecting_reads(new_request, new_lone):
             lone = new_lone(link, completion, group, query, form, owner, consistency, staleness, timeout, machine)
             lone.send(collector, collector.new_number())
             return
-        kind = group.name, group.id, group.moves, owner, machine, consistency, staleness
+        kind = group.name, group.id, group.moves, owner, machine, consistency is SEEN or consistency, staleness
         cdef CallList calls = collector.open.get(kind)
         until, send = collector.until(calls, timeout), None
         if calls is None:

@@ -5,11 +5,11 @@ from paxos.group.calls._caller cimport deliver
 
 from paxos.group.tasks.completion import complete_raised, complete_with, nanoseconds
 from paxos.remote.client._session import Call
-from paxos.remote.client.failures import Kind, Way
+from paxos.remote.client.failures import Kind, Way, read_way
 from paxos.typed.codec.classes import type_name
 
 cdef double MOST_SECONDS = nanoseconds(float("inf")) / 1e9
-cdef object QUERY = Kind.QUERY, STALE = Way.STALE, LEADER = Way.LEADER
+cdef object QUERY = Kind.QUERY, LEADER = Way.LEADER
 
 
 cpdef double seconds_of(timeout) except? -1:
@@ -30,7 +30,7 @@ cdef class LoneRead:
         self.args = machine, type_name(owner), consistency, staleness, 1, query
 
     cpdef call(self):
-        way = STALE if self.args[2] == "stale" else LEADER      # as `read_way`
+        way = read_way(self.args[2]) if self.args[2] == "stale" else LEADER
         return Call(self, self.group, "READ", self.timeout, self.args, QUERY, None, 0, way, False, (self.form,))
 
     def send(self, collector, number):

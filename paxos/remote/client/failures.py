@@ -8,6 +8,7 @@ import enum
 from typing import Final
 
 from paxos.errors import AccessDenied, DiskFull, NodeClosed, NotAvailable, Overloaded, PaxosError, VersionRefused
+from paxos.group.tasks._pending import SEEN
 from paxos.group.tasks.verdict import Verdict, verdict_of
 
 #: A call waits this many seconds beyond its timeout for the node's answer, because the node knows the outcome best.
@@ -95,7 +96,7 @@ TABLE: Final[dict[Kind, tuple[Action, ...]]] = {
 
 def read_way(consistency: object) -> Way:
     """Returns the way of a read with queries."""
-    return Way.STALE if consistency == "stale" else Way.LEADER
+    return Way.SEEN if consistency is SEEN else Way.STALE if consistency == "stale" else Way.LEADER
 
 
 def failure_of(error: Exception, at_leader: bool) -> Failure:

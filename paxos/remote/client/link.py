@@ -67,6 +67,9 @@ class ClientLink:
         #: The channels of :mod:`paxos.remote.client.events` by their groups, and the numbers for new ones.
         self.channels: dict[tuple[str, int, int], Any] = {}
         self.channel_ids = itertools.count()
+        #: The ``LocalReads``, as soon as a typed read has met a node with an offer.
+        self.local_reads: Any = None
+        self.offers = cluster_identity.offers
         self._separate_links: list[ClientLink] = []
         self._later: dict[Callable[[], object], asyncio.TimerHandle] = {}  # the pending callbacks of `later`
         self._pausing = 0  # the number of calls in `pause`
@@ -92,6 +95,11 @@ class ClientLink:
         link = ClientLink(addresses, replace(self.cluster_identity), dialer.credentials, dialer.step_timeout)
         self._separate_links = [each for each in self._separate_links if not each.closed] + [link]
         return link
+
+    def use_local_reads(self, made: object) -> Any:
+        """Returns ``made``, unless another thread has come first."""
+        self.local_reads = self.local_reads or made
+        return self.local_reads
 
     def opened(self) -> bool:
         """Called when a connection has opened. Returns whether the link still wants it."""
@@ -221,6 +229,7 @@ class ClientLink:
     def sockets(self) -> list[object]:
         """Returns the sockets of all connections."""
         own = [connection.transport.get_extra_info("socket") for connection in self.dialer.connections]
+        own += [] if self.local_reads is None else self.local_reads.sockets()
         return own + [each for link in self._separate_links for each in link.sockets()]
 
     def when_idle(self, then: Callable[[], object]) -> None:

@@ -21,6 +21,7 @@ from paxos.group.events.feed import Feed
 from paxos.group.members.member_table import Members
 from paxos.group.system.caller_table import MOST_VALUES
 from paxos.group.system.group_names import checked_name
+from paxos.group.tasks._pending import SEEN
 from paxos.group.tasks.completion import Completion, Then, ThenEach, nanoseconds
 from paxos.group.tasks.subscriptions import NextChange
 from paxos.machine._calls import Query, encoded_by_method
@@ -34,6 +35,7 @@ from paxos.remote.client.backups import FetchedBackup
 from paxos.remote.client.events import subscribe
 from paxos.remote.client.failures import Kind, Way, read_way
 from paxos.remote.client.handles import LeaseClasses, TargetGroup, class_argument
+from paxos.remote.client.link import ClientLink
 from paxos.remote.rpc.replies import MAX_VALUE_BYTES, listed
 from paxos.remote.rpc.rpcs import BAD_REPLY, RPCS
 from paxos.status import Leader
@@ -54,6 +56,13 @@ class ClientConnection(Protocol):
 
     The link ends when nothing refers to this object any more, and its last call has ended.
     """
+
+    offers: dict[str, str]  # those of its ``ClusterIdentity``
+    is_blocking: ClassVar[bool]
+
+    @property
+    def link(self) -> ClientLink | None:
+        """The link of this process. None: the client is closed, or has made no call since a fork."""
 
     def begin(self, call: Call) -> None:
         """Sends a call."""
@@ -119,6 +128,12 @@ def _checked_size(values: Sequence[bytes]) -> Sequence[bytes]:
             f"limits are {_MOST_VALUES} values and {MAX_VALUE_BYTES} bytes"
         )
     return values
+
+
+def _start_local_reads(link: ClientLink, is_blocking: bool) -> Any:
+    from paxos.remote.client.local_reads import LocalReads  # lazy: a client of bytes or of SQL needs no tables
+
+    return link.use_local_reads(LocalReads(link, is_blocking))
 
 
 class _Rpcs:
@@ -215,8 +230,17 @@ class RemoteGroup:
         timeout: float,
         machine: int | None,
         with_cursor: bool,
+        at_node: bool = False,
     ) -> None:
         check_consistency(consistency, max_staleness)
+        if consistency is SEEN and not self._has_seen():
+            consistency = "linearizable"
+        if self._connection.offers and not at_node:
+            queries = tuple(queries)  # the checks would exhaust an iterator
+            if queries and type(queries[0]) is Query and (link := self._connection.link) is not None:
+                local = link.local_reads or _start_local_reads(link, self._connection.is_blocking)
+                if local.read(self, done, queries, single, consistency, max_staleness, timeout, machine, with_cursor):
+                    return
         staleness = "" if max_staleness is None else float(max_staleness)
         args: tuple[Any, ...]
         if single and not with_cursor:  # the two fast paths
@@ -258,7 +282,14 @@ class RemoteGroup:
         self._begin(Call(done, self._target, "READ", timeout, args, Kind.QUERY, way=way, forms=forms))
 
     def identity(self) -> tuple[str, object]:
-        return self._target.name, object()  # the link does not know the position of each answer, so each read confirms
+        return self._target.name, self._connection
+
+    def _has_seen(self) -> bool:
+        """Whether the client has a position in the group of this handle, which a ``SEEN`` read can name."""
+        link, target = self._connection.link, self._target
+        if link is None or (seen := link.router.route(target.name).seen) is None:
+            return False
+        return seen[0] == link.cluster_identity.moves and target.id in (0, seen[1])
 
     def subscribe(self, done: Completion, feed: Feed) -> None:
         self._post(subscribe, done, self._target, feed)

@@ -87,7 +87,7 @@ class Router:
         """Follows neither groups nor leaders to other nodes."""
         self._follows = self._has_choice = False
 
-    def _spawn(self, key: Hashable, work: Coroutine[Any, Any, Any]) -> None:
+    def spawn(self, key: Hashable, work: Coroutine[Any, Any, Any]) -> None:
         """Runs ``work``, unless a task with this key runs. A task that has ended but is not reaped yet counts as gone."""
         if self._closed or (key in self._tasks and not self._tasks[key].done()):
             work.close()
@@ -125,7 +125,7 @@ class Router:
             if (leader := route.leader) is None or not leader.is_usable:
                 if ("watch", route) not in self._tasks:
                     with suppress(RuntimeError):  # another thread has closed the loop
-                        self._loop.call_soon_threadsafe(lambda: self._spawn(("watch", route), self._watch(route)))
+                        self._loop.call_soon_threadsafe(lambda: self.spawn(("watch", route), self._watch(route)))
             elif call.session is None and not (route.subscribing and call.changes):
                 call.aim(route, True)
                 return leader
@@ -163,7 +163,7 @@ class Router:
         if not self._waiting:
             self._loop.call_later(TICK_SECONDS, self._end_late)
         self._waiting[route] = None
-        self._spawn(route, self._search(route))
+        self.spawn(route, self._search(route))
 
     def waiting(self) -> list[Call]:
         return [call for route in self._waiting for call in route.waiting]
@@ -264,7 +264,7 @@ class Router:
             # A dial may reach the silent node again, so the next one does not wait for it. A long silence gets fewer.
             waited = min(now - connection.heard_at, _AVOID_SECONDS) if connection.calls else 0
             self._look_at = now + (max(waited / 8, _STAGGER_SECONDS) if is_silent else SILENT_SECONDS)
-            self._spawn(now, self._look_behind(connection, is_silent))
+            self.spawn(now, self._look_behind(connection, is_silent))
         return False
 
     async def _look_behind(self, old: NodeConnection, is_silent: bool) -> None:
@@ -438,7 +438,7 @@ class Router:
                 return
             for target in targets:
                 if self._loop.time() >= self._redial_at.get(target, -math.inf):
-                    self._spawn(target, self._dial(*target))
+                    self.spawn(target, self._dial(*target))
             if dials := [self._tasks[target] for target in targets if target in self._tasks]:
                 await asyncio.wait(dials, timeout=_STAGGER_SECONDS)  # slower dials go on in the background
 

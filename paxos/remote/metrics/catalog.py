@@ -25,6 +25,8 @@ OF_NODE: Final = {
     "After 256 names, further ones count as other.",
     "command_seconds_total": "Time in which this node has run each `command`. Divide its rate by that of "
     "paxos_commands_total to get the mean duration of a call.",
+    "local_reads_total": "Reads of typed classes that the clients of this node have reported, by `outcome`: local if the client "
+    "has run the read itself, and otherwise the reason why a node has.",
     "log_written_bytes_total": "Bytes written to the log.",
     "log_size_bytes": "Size of the log, without its spare segments.",
     "disk_free_bytes": "Free space on the volume of the data directory.",

@@ -133,6 +133,8 @@ def _add_node(samples: _Samples, snapshot: NodeSnapshot, meter: Meter) -> None:
         outcomes[next(name for base, name in _OUTCOMES.items() if issubclass(error, base))] += count
     for outcome, count in outcomes.items():
         samples.where(outcome=outcome).add(proposals_total=count)
+    for outcome, count in status.local_reads.items():
+        samples.where(outcome=outcome).add(local_reads_total=count)
     for reason, count in status.frames_refused.items():
         samples.where(reason=reason).add(refused_frames_total=count)
     for peer, link in snapshot.links.items():

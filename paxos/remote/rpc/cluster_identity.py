@@ -5,7 +5,7 @@ higher *epoch*. A *copy* is also made from a backup, but is meant to run beside 
 """
 
 import hashlib
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import msgspec
@@ -40,6 +40,8 @@ class Identity(msgspec.Struct, frozen=True):
     """0 while the node belongs to no cluster."""
     crowded: bool = False
     """Whether the node has no capacity for a client's optional direct connection."""
+    offer: str = ""
+    """Empty unless the node lets the workers of its machine map its rows; see :mod:`paxos.remote.server.seats`."""
 
     @classmethod
     def of(cls, reply: Any) -> Identity:
@@ -58,6 +60,8 @@ class ClusterIdentity:
     epoch: int = 0
     moves: int = 0
     """How often the client has moved to another cluster."""
+    offers: dict[str, str] = field(default_factory=dict)
+    """The last offer at each address that has one."""
 
     def refusal(self, node: Identity) -> str:
         """Returns why the client must not use this node. Returns "" if the client may use it."""
@@ -84,3 +88,7 @@ class ClusterIdentity:
             )  # fmt: skip
             self.moves += 1
         self.cluster_token, self.epoch = node.cluster_token, max(self.epoch, node.epoch)
+        if node.offer:
+            self.offers[address] = node.offer
+        else:
+            self.offers.pop(address, None)

@@ -17,7 +17,7 @@ from paxos.group.members.member_table import ChangeKind, Members
 from paxos.group.members.placement import GroupMove, RebalancePlan
 from paxos.group.tasks.verdict import Verdict, judged
 from paxos.remote.rpc.rights import ANY_USER, CREATE, STATUS
-from paxos.status import FailedValue, GroupInfo, Leader, NodeStatus, UnusedData
+from paxos.status import FailedValue, GroupInfo, Leader, LocalReadOutcome, NodeStatus, UnusedData
 
 BAD_REPLY: Final = "the client cannot use the reply of the node"
 #: Seconds for which a node holds a long poll for a change. The node then answers anyway, to show that it still works.
@@ -124,6 +124,7 @@ _CHANGE: Final = {
 }
 _VOTERS: Final = list[int] | None
 _ID: Final = Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
+_COUNTS: Final = {"counts": dict[LocalReadOutcome, Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]]}
 _CREATE: Final = {"name": str, "kind": str, "voters": _VOTERS, "since": _ID}
 _PLAN: Final = {"replicas": int | None, "unpin": list[str]}
 _MOVES: Final = {"replicas": int, "moves": list[GroupMove]}
@@ -135,6 +136,7 @@ RPCS: Final[dict[str, Rpc]] = {
     "MEMBERS": Rpc("members", ANY_USER, _NODE, result=Members),
     "GROUPS": Rpc("groups", ANY_USER, _NODE, result=list[GroupInfo]),
     "LOCATE": Rpc("locate", ANY_USER, _NODE, RpcEffect.NONE, {"name": str}, Place),
+    "LOCALREADS": Rpc("count_local_reads", ANY_USER, _NODE, RpcEffect.NONE, _COUNTS),
     "NEXTLEADER": _watch("leaders", _GROUP, Leader | None),
     "NEXTMEMBERS": _watch("memberships", _NODE, Members),
     "NEXTGROUPS": _watch("group_changes", _NODE, int),

@@ -322,6 +322,7 @@ cdef class Dispatcher:
             # A read or a write needs no further checks if the user has that right for all groups.
             if not (user.keys and call.names_position and right in user.unchecked):
                 self._authorize(right, args)
+                call.names_position |= args[NAME] == b"READY"       # a later stale read must show this state
             call.header = RequestHeader(args[HEADER])
             if right == WRITE:
                 self.note_write(call, share)

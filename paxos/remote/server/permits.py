@@ -23,7 +23,7 @@ _HIDDEN: Final = "the text may quote data that this user has no right to read: s
 #: Any user may make these calls about the node. After `shown_to`, their results have no data and name no foreign group.
 _SHARED: Final = frozenset(
     {"HELLO", "READY", "STATUS", "LEADER", "NEXTLEADER", "MEMBERS", "NEXTMEMBERS", "GROUPS", "NEXTGROUPS", "CATCHUP"}
-)
+) | {"LOCALREADS"}
 #: As in the ACLs of Redis, the right ``~pattern`` admits a user to the groups whose names match. ``~*`` admits to all.
 #: These calls concern only the group in their argument ``name``. Any other call about the whole node needs the right ``~*``.
 _BY_ARGUMENT: Final = frozenset({"CREATEGROUP", "FINDGROUP", "DROPGROUP", "SETVOTERS", "LOCATE"})

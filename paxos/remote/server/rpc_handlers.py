@@ -60,6 +60,12 @@ def _find_group(calls: LocalNode, done: Completion, name: str, timeout: float) -
     )
 
 
+def _count_local_reads(calls: LocalNode, done: Completion, counts: dict[str, int], timeout: float) -> None:
+    for outcome, count in counts.items():
+        calls.runtime.survey.local_reads[outcome] += count
+    complete(done, None)
+
+
 def _watch(method: str, calls: LocalGroup, done: Completion, known: list[object], timeout: float) -> None:
     group, last = calls.group, known[0] if known else object()
     if method == "group_changes" and group.state.outside is not None:
@@ -138,6 +144,7 @@ _HANDLERS: Final[dict[str, Callable[..., None]]] = {
     "create_group": _create_group,
     "find_group": _find_group,
     "locate": _locate,
+    "count_local_reads": _count_local_reads,
     "catch_up": _catch_up,
     "next_failure": _next_failure,
     "archived": _archived,

@@ -33,6 +33,7 @@ from paxos.remote.server.budgets import Budget, Share, budgets_of
 from paxos.remote.server.port import PortConnection
 from paxos.remote.server.users import User
 from paxos.syscalls import available_memory, memory_file, network_name, seal, trim_heap
+from paxos.typed.local_classes import describe, read_sources
 from paxos.typed.tables._arena import Arena, SharedMemory
 from paxos.typed.tables._versions import PAGE_BYTES, RowVersions, move_rows
 from paxos.typed.write_sets._write_set_applier import write_sets_of
@@ -77,6 +78,7 @@ class Seats:
         #: The name of the abstract socket for workers that have reached this node by TCP.
         self.offer = f"paxos {network_name()} {os.urandom(8).hex()}"
         self._offered: socket.socket | None = None
+        read_sources()
         runtime.call_after_turns(self._publish)
         self._tick()
 
@@ -153,7 +155,8 @@ class Seats:
         self._loop.add_reader(sock, self._leave, sock)
 
     def _describe(self, group: GroupRuntime) -> bytes:
-        return b""
+        token = self._runtime.first.engine.node.cluster_token()
+        return describe(token, group.id, group.agreed.machines, self._runtime.survey.named_build)
 
     def _leave(self, sock: socket.socket) -> None:
         """Frees a seat whose worker has closed its socket, or has sent anything."""

@@ -316,7 +316,8 @@ class _Connection(Dispatcher, PortConnection, asyncio.BufferedProtocol):
         if not (node := first.engine.node).bootstrapped():
             return Identity("")
         token, crowded = node.cluster_token(), connections.used > connections.total // 8
-        return Identity(token, first.agreed.epoch, first.agreed.ancestors(token), first.node_id, crowded)
+        offer = "" if self.server.seats is None else self.server.seats.offer
+        return Identity(token, first.agreed.epoch, first.agreed.ancestors(token), first.node_id, crowded, offer)
 
     def greet(self) -> bytes:
         """Returns the result of HELLO."""

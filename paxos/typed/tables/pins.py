@@ -19,6 +19,12 @@ IDLE_SECONDS: Final = 600
 _CHECK_SECONDS: Final = 5
 
 
+class ScanConsistency(str):
+    """The consistency for the pages of one scan that name a moment. A client that reads them itself keeps its ``pin`` here."""
+
+    pin: object = None
+
+
 @dataclass(slots=True)
 class _Pin:
     """The rows of a table, and perhaps the entries of an index."""

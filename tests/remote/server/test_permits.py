@@ -124,6 +124,7 @@ def test_no_call_reaches_a_foreign_group(site: Site) -> None:
             "GROUPS",
             "NEXTGROUPS",
             "CATCHUP",
+            "LOCALREADS",
         ]
     )
     ids = {info.name: info.id for info in site.node.groups()}

@@ -99,6 +99,7 @@ def test_each_call_and_command_needs_its_right() -> None:
         b"WAITING",
         b"CATCHUP",
         b"LOCATE",
+        b"LOCALREADS",
     }
     admin = set(
         b"BACKUP CHANGEMEMBERS CHECKPOINT DROPGROUP RESETTIME SETEVENTLIMIT SETKEYLIFETIME SETKEYLIMIT SETLEASE SETQUOTA "

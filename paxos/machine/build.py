@@ -1,18 +1,40 @@
-"""The *build* of a node names the code that it runs. It decides nothing: only the status and the metrics show it."""
+"""The *build* of a node names the code that it runs. A client runs queries itself only if it has the same code."""
 
 import hashlib
 import inspect
 import sys
+import time
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
-from paxos.group.checkpoints.same_code import replaced_since_start
+from paxos.syscalls import process_start
 
 #: A hash is as long as a short commit id.
 HASH_CHARS: Final = 12
 #: An upgrade of the library or of Python must not change the build.
 _NOT_THE_USERS: Final = {"paxos", *sys.stdlib_module_names}
+
+
+def _process_start() -> int:
+    """Returns the time in ns since the epoch at which this process has begun."""
+    try:
+        return process_start()
+    except OSError:
+        return time.time_ns()  # fall back to the time at which this module is imported
+
+
+BEGUN: Final = _process_start()  # a forked process keeps the time of its parent, which may have imported the code
+
+
+def _replaced_since_start(file: Path) -> bool:
+    """Returns whether a file, or a symbolic link on its path, has changed since this process began. Raises OSError."""
+    links = [path.lstat() for path in (file, *file.parents) if path.is_symlink()]
+    return any(found.st_ctime_ns > BEGUN for found in (file.stat(), *links))
+
+
+def of_user(cls: type) -> bool:
+    return cls.__module__.split(".")[0] not in _NOT_THE_USERS
 
 
 def short_hash(parts: Iterable[bytes]) -> str:
@@ -23,7 +45,7 @@ def short_hash(parts: Iterable[bytes]) -> str:
 
 def hash_of_sources(classes: Iterable[type]) -> str | None:
     """Returns a hash of the user's files that define these classes and their bases. None: the build is unknown."""
-    bases = {base for cls in classes for base in cls.__mro__ if base.__module__.split(".")[0] not in _NOT_THE_USERS}
+    bases = {base for cls in classes for base in cls.__mro__ if of_user(base)}
     sources = {_source_of(base) for base in bases}
     if not sources or None in sources:
         return None
@@ -37,6 +59,6 @@ def _source_of(cls: type) -> bytes | None:
             return None
         source = Path(file).read_bytes()
         # After a deployment, the file has code that this process does not run. Its hash would hide an outdated node.
-        return None if replaced_since_start(Path(file)) else source
+        return None if _replaced_since_start(Path(file)) else source
     except OSError, TypeError:  # the class has no file
         return None

@@ -22,11 +22,11 @@ from commands import printed
 from nodes import DEADLINE, PATIENT, book
 from paxos.cli import status
 from paxos.config import Options
-from paxos.group.checkpoints import same_code
 from paxos.kv import KvStateMachine
+from paxos.machine import build as build_module
+from paxos.machine.build import hash_of_sources, short_hash
 from paxos.metrics import Collector
 from paxos.node.status import overview
-from paxos.node.status.build import hash_of_sources, short_hash
 from paxos.testing import SimCluster
 from process_cluster import wait_until
 
@@ -45,7 +45,7 @@ def load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Load:
     """A function that imports a source from a new folder, and returns its class ``Shop``."""
     monkeypatch.chdir(tmp_path)  # the path of a socket must be short
     monkeypatch.setattr(
-        same_code, "_BEGUN", time.time_ns() + 3600 * 10**9
+        build_module, "BEGUN", time.time_ns() + 3600 * 10**9
     )  # as if the files were older than the process
     numbers = count()
 
@@ -112,7 +112,7 @@ def test_a_file_that_was_replaced_after_the_import_gives_no_build(
     (release := tmp_path / "release").mkdir()
     new = new.parent.rename(release / old.parent.name) / "shop.py"
     (link := tmp_path / "current").symlink_to(tmp_path)
-    monkeypatch.setattr(same_code, "_BEGUN", begun := link.lstat().st_ctime_ns)
+    monkeypatch.setattr(build_module, "BEGUN", begun := link.lstat().st_ctime_ns)
     shop = load("", link / old.parent.name / "shop.py")
     assert hash_of_sources([shop]) is not None
 

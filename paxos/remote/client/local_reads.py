@@ -1,0 +1,223 @@
+"""Lets a client run queries itself, on the rows that a node of its machine shares (rules 95 and 100).
+
+_local_reads.pyx runs each read. This module keeps the readers.
+
+A *reader* has a seat in one group, and objects of the user's classes that show its versions. One read at a time takes a reader.
+No read waits for a new one: it goes to a node, and after some such reads the link's loop adds a reader in the background.
+Once a second, that loop also closes the readers that are idle or over, and reports the counts of the reads.
+"""
+
+import asyncio
+import math
+import os
+import socket
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final
+
+import msgspec
+
+from paxos.errors import AccessDenied, PaxosError
+from paxos.group.tasks.completion import NOBODY
+from paxos.logger import logger
+from paxos.machine.calls import calls_of
+from paxos.remote.client._local_reads import LocalReadPath, ReaderUse
+from paxos.remote.client.admin_calls import ask
+from paxos.remote.client.handles import TargetGroup
+from paxos.remote.client.link import ClientLink
+from paxos.remote.client.seat_line import SeatLine
+from paxos.remote.client.seats import attach, is_near
+from paxos.remote.rpc.rpcs import RPCS
+from paxos.syscalls import has_greenlets
+from paxos.typed._call_limit import CallClock
+from paxos.typed.local_classes import GroupDescription, LocalMachine
+from paxos.typed.tables._tracker import Tracker
+from paxos.typed.tables._versions import RowSeat
+from paxos.typed.tables.tracking import VersionFacts
+
+#: A group gets another reader after so many reads have found none. The first one makes the node copy the rows.
+BUSY_READS: Final = 16
+#: Of a client. Each has three descriptors.
+MOST_READER_COUNT: Final = 64
+TICK_SECONDS: Final = 1.0
+#: A reader that no read has used for so long is closed. This is also the longest pause after a refusal.
+IDLE_SECONDS: Final = 60.0
+_ASK_SECONDS: Final = 30.0  # for a seat, or for a report
+
+type _Attached = tuple[RowSeat, bytes, int, socket.socket]
+
+
+class LocalReader(ReaderUse):
+    """Owns what ``attach`` has returned. It has no ``machines`` if this process lacks the classes of the node."""
+
+    def __init__(self, attached: _Attached, loop: asyncio.AbstractEventLoop | None) -> None:
+        self.seat, data, board, self.socket = attached
+        self.line, self.key_tracker, self.machines = SeatLine(board, self.socket, loop), Tracker(), {}
+        self.facts, self.idle_seconds = VersionFacts(self.key_tracker, self.line.board), 0.0
+        self.description = node = msgspec.json.decode(data, type=GroupDescription)
+        for id_, cls in node.own_classes().items():
+            machine = LocalMachine(cls, id_, node.contexts(), self.facts.context, self.key_tracker)
+            for name in calls_of(cls).accepted_names:
+                self.machines |= {
+                    (name, each): machine for each in (id_, None if node.chosen.get(name) == id_ else id_)
+                }
+
+    def is_of_use(self) -> bool:
+        return not (self.seat.is_over or self.line.is_closed) and self.idle_seconds < IDLE_SECONDS
+
+    def close(self) -> None:
+        self.seat.close()
+        self.line.close()
+
+
+@dataclass(slots=True, eq=False)
+class MappedGroup:
+    """The readers of one name. They all show the group ``id`` of the cluster ``moves``."""
+
+    name: str
+    readers: list[LocalReader] = field(
+        default_factory=list
+    )  # replaced, and never changed, because other threads read it
+    id: int = 0
+    moves: int = 0
+    fresh_at: float = -math.inf  # the client has seen all that was chosen before this time
+    reason: str = "not_mapped"  # why there is no further reader
+    misses: int = 0  # the reads that have found no reader
+    retry_at: float = 0.0
+    pause: float = TICK_SECONDS
+    idle_seconds: float = 0.0
+
+
+def _later(seconds: float, call: Callable[[], object]) -> None:
+    """The timer for the time limit. It needs a thread, because the query may block the link's loop."""
+    timer = threading.Timer(seconds, call)
+    timer.name, timer.daemon = "paxos-time-limit", True
+    with suppress(RuntimeError):  # Python is ending
+        timer.start()
+
+
+def _discard(attaching: Future[_Attached]) -> None:
+    if attaching.exception() is None:
+        seat, _, board, line = attaching.result()
+        seat.close()
+        line.close()
+        os.close(board)
+
+
+class LocalReads(LocalReadPath):
+    """The local reads of one link. The public methods run on the threads of the callers, and the others in the link's loop."""
+
+    def __init__(self, link: ClientLink, is_blocking: bool) -> None:
+        self.link, self.loop, self.clock = link, None if is_blocking else link.loop, CallClock(_later)
+        self._dial_at: dict[str, float] = {}  # by address: the earliest time to look for a node there again
+
+    def _soon(self, call: Callable[[], object]) -> None:
+        with suppress(RuntimeError):  # another thread has closed the loop
+            self.link.loop.call_soon_threadsafe(call)
+
+    def new_group(self, name: str) -> MappedGroup:
+        group: MappedGroup = self.groups.setdefault(name, MappedGroup(name))
+        return group
+
+    def without_reader(self, group: MappedGroup) -> str:
+        """Notes a read that has found no free reader, and returns the reason."""
+        group.misses, group.idle_seconds = group.misses + 1, 0
+        if group.misses >= BUSY_READS and self.link.loop.time() >= group.retry_at:
+            group.retry_at = math.inf
+            self._soon(lambda: self.link.router.spawn(group, self._add_reader(group)))
+        return "not_mapped" if group.readers else group.reason
+
+    def begin_ticks(self) -> None:
+        self.is_ticking = True
+        self._soon(lambda: self.link.closed or self.link.later(TICK_SECONDS, self._tick))
+
+    def sockets(self) -> list[socket.socket]:
+        return [reader.socket for group in list(self.groups.values()) for reader in group.readers]
+
+    async def _add_reader(self, group: MappedGroup) -> None:
+        count = len(group.readers)
+        try:
+            group.reason = "not_mapped" if len(self.sockets()) >= MOST_READER_COUNT else await self._attach(group)
+        finally:
+            group.pause = 0 if len(group.readers) > count else min(max(2 * group.pause, TICK_SECONDS), IDLE_SECONDS)
+            group.misses, group.retry_at = 0, self.link.loop.time() + group.pause
+
+    async def _attach(self, group: MappedGroup) -> str:
+        """Tries the given addresses. Returns the reason for the reads that will find no reader."""
+        reason, identity = "not_shared", self.link.cluster_identity
+        for address in () if has_greenlets() else self.link.dialer.addresses:  # no timer could interrupt a greenlet
+            if not is_near(address, offer := await self._offer_at(address)):
+                continue
+            try:
+                reader = LocalReader(await self._attached(address, offer, group.name), self.loop)
+            except (PaxosError, OSError) as error:
+                logger.debug("a client cannot map the rows at %s: %s", address, error)
+                reason = "no_right" if isinstance(error, AccessDenied) else reason
+                continue
+            node = reader.description
+            if not reader.machines or node.cluster_token != identity.cluster_token or group.name not in self.groups:
+                reader.close()
+                reason = reason if reader.machines else "other_build"
+                continue
+            if (group.id, group.moves) != (node.group_id, identity.moves):
+                self._keep(group, [])
+                group.id, group.moves, group.fresh_at = node.group_id, identity.moves, -math.inf
+            group.readers = [*group.readers, reader]
+            return "not_mapped"
+        return reason
+
+    async def _offer_at(self, address: str) -> str:
+        """Returns the offer of the node at an address, or "". An old one must not count: anybody could have its socket now."""
+        dialer, now = self.link.dialer, self.link.loop.time()
+        offers: dict[str, str] = dialer.cluster_identity.offers
+        if not any(each.is_usable and each.address == address for each in dialer.connections):
+            if now < self._dial_at.get(address, 0):
+                return ""
+            self._dial_at[address] = now + TICK_SECONDS
+            if (connection := await dialer.reach(address)) is None:
+                return ""
+            connection.retire()
+            self._dial_at[address] = 0 if is_near(address, offers.get(address, "")) else now + IDLE_SECONDS
+        return offers.get(address, "")
+
+    async def _attached(self, address: str, offer: str, name: str) -> _Attached:
+        def run() -> None:
+            try:
+                attaching.set_result(attach(address, offer, self.link.dialer.credentials, name, 0, _ASK_SECONDS))
+            except Exception as error:
+                attaching.set_exception(error)
+
+        attaching = Future[_Attached]()
+        attaching.set_running_or_notify_cancel()
+        threading.Thread(target=run, name="paxos-attach", daemon=True).start()
+        try:
+            return await asyncio.wrap_future(attaching)
+        except asyncio.CancelledError:  # the link has ended
+            attaching.add_done_callback(_discard)
+            raise
+
+    def _keep(self, group: MappedGroup, kept: list[LocalReader]) -> None:
+        ended, group.readers = [each for each in group.readers if each not in kept], kept
+        for reader in ended:
+            reader.retire()
+
+    def _tick(self) -> None:
+        """The link also calls this when it ends."""
+        link = self.link
+        for group in list(self.groups.values()):
+            for each in group.readers:
+                each.idle_seconds, each.is_used = 0 if each.is_used else each.idle_seconds + TICK_SECONDS, False
+            live = [] if link.closed or group.moves != link.cluster_identity.moves else group.readers
+            self._keep(group, [each for each in live if each.is_of_use()])
+            group.idle_seconds += TICK_SECONDS
+            if not group.readers and group.idle_seconds >= IDLE_SECONDS:
+                del self.groups[group.name]
+        self.is_ticking = False
+        counts, self.counts = self.counts, {}
+        if counts and not link.closed:
+            ask(link, NOBODY, TargetGroup(), "LOCALREADS", _ASK_SECONDS, RPCS["LOCALREADS"].encode({"counts": counts}))
+        if self.groups and not self.is_ticking:
+            self.begin_ticks()
