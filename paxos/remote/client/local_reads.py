@@ -219,5 +219,6 @@ class LocalReads(LocalReadPath):
         counts, self.counts = self.counts, {}
         if counts and not link.closed:
             ask(link, NOBODY, TargetGroup(), "LOCALREADS", _ASK_SECONDS, RPCS["LOCALREADS"].encode({"counts": counts}))
-        if self.groups and not self.is_ticking:
-            self.begin_ticks()
+        if self.groups and not (self.is_ticking or link.closed):
+            self.is_ticking = True
+            link.later(TICK_SECONDS, self._tick)  # at once, so that the end of the link cannot miss a reader
