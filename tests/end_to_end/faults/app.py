@@ -1,20 +1,30 @@
 """The first release of the user's classes. ``machines.make_releases`` derives the second one from this text.
 
 The commands use the real clock and real chance. So a call that runs twice has two different outcomes.
+Only some queries may run in a worker, so the others still cover the way to the node.
 """
 
+import os
 import random
 import secrets
 import time
+from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from uuid import UUID, uuid4
 
 import paxos
 
+#: The texts that a query has found, by their keys, and the process that has run it.
+type Found = tuple[dict[int, str], int]
+
 
 class Undone(Exception):
-    pass
+    """Its arguments are the texts before the command."""
+
+
+class Shown(Exception):
+    """The exception of a query. Its arguments are a ``Found``."""
 
 
 @dataclass(frozen=True)
@@ -26,10 +36,10 @@ class Ticket:
     letters: str
 
 
-def finish(kind: str) -> Ticket:
+def finish(kind: str, before: list[str]) -> Ticket:
     """Ends a command that has changed its rows. After an exception, the transaction must take the changes back."""
     if kind == "undo":
-        raise Undone
+        raise Undone(*before)
     if kind.startswith("slow"):  # a few of them take longer than one write set may
         time.sleep(0.02)
     if kind == "long":  # the interruption comes up to 0.7 s after the limit
@@ -40,6 +50,17 @@ def finish(kind: str) -> Ticket:
     return Ticket(uuid4(), datetime.now(UTC), "".join(set("abcdef")))
 
 
+def scanned(rows: Iterable[tuple[tuple[int, int], Iterable[str]]], how: str) -> Found:
+    texts = dict.fromkeys(range(4), "")
+    for (_, key), row in rows:
+        texts[key] = "".join(row)
+        if how == "long scan":  # so writes, kills and freezes meet a pinned version
+            time.sleep(0.005)
+    if how == "exception":
+        raise Shown(texts, os.getpid())
+    return texts, os.getpid()
+
+
 class Objects(paxos.Replicated):
     """Replaces its rows. ``Tables`` changes them in place."""
 
@@ -48,9 +69,10 @@ class Objects(paxos.Replicated):
 
     @paxos.command(raises=Undone)
     def append(self, part: int, keys: list[int], item: str, kind: str) -> tuple[list[str], Ticket]:
+        before = self.get(part)
         for key in keys:
             self.lists[part, key] = self.lists.get((part, key), "") + item
-        self.tickets[item] = finish(kind)
+        self.tickets[item] = finish(kind, before)
         return self.get(part), self.tickets[item]
 
     @paxos.query
@@ -61,6 +83,14 @@ class Objects(paxos.Replicated):
     def ticket(self, item: str) -> Ticket | None:
         return self.tickets.get(item)
 
+    @paxos.query(local=True)
+    def one(self, part: int, key: int) -> Found:
+        return {key: "".join(self.lists.get((part, key), ""))}, os.getpid()
+
+    @paxos.query(local=True)
+    def scan(self, part: int, how: str) -> Found:
+        return scanned(self.lists.items(prefix=(part,)), how)
+
 
 class Tables(paxos.Replicated):
     time_limit = 0.1
@@ -69,9 +99,10 @@ class Tables(paxos.Replicated):
 
     @paxos.command(raises=Undone)
     def append(self, part: int, keys: list[int], item: str, kind: str) -> tuple[list[str], Ticket]:
+        before = self.get(part)
         for key in keys:
             self.lists.setdefault((part, key), []).append(item)
-        self.tickets[item] = finish(kind)
+        self.tickets[item] = finish(kind, before)
         return self.get(part), self.tickets[item]
 
     @paxos.query
@@ -81,3 +112,11 @@ class Tables(paxos.Replicated):
     @paxos.query
     def ticket(self, item: str) -> Ticket | None:
         return self.tickets.get(item)
+
+    @paxos.query(local=True)
+    def one(self, part: int, key: int) -> Found:
+        return {key: "".join(self.lists.get((part, key), ""))}, os.getpid()
+
+    @paxos.query(local=True)
+    def scan(self, part: int, how: str) -> Found:
+        return scanned(self.lists.items(prefix=(part,)), how)

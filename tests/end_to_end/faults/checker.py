@@ -86,6 +86,13 @@ def stale_read(calls: list[Call], write: Call, text: str = "") -> None:
     calls.append(read)
 
 
+def stale_exception(calls: list[Call], write: Call) -> None:
+    """A command raises, and shows a state before ``write``."""
+    stale_read(calls, write)
+    calls[-1].outcome = REFUSED
+    calls[-1].step("append", 0, calls[-1].item)
+
+
 def invented_value(calls: list[Call], write: Call) -> None:
     stale_read(calls, write, "nobody wrote this")
 
@@ -101,7 +108,7 @@ def falling_tokens(calls: list[Call], write: Call) -> None:
 
 
 CONTROLS = {
-    **dict.fromkeys(LISTS, (lost_write, refused_write, repeated_write, stale_read)),
+    **dict.fromkeys(LISTS, (lost_write, refused_write, repeated_write, stale_read, stale_exception)),
     "redis-register": (invented_value,),
     "redis-queue": (invented_value,),
     "redis-counter": (repeated_write, stale_read),

@@ -10,7 +10,7 @@ import os
 import random
 import time
 import traceback
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -19,6 +19,9 @@ ACKNOWLEDGED, REFUSED, UNKNOWN, BROKEN = "acknowledged", "refused", "unknown", "
 KEYS = range(4)
 #: The steps that change something. porcupine/main.go defines all steps.
 WRITES = ("append", "lpop", "rpop", "set", "setnx", "add", "lock")
+#: The kinds of the workers' reads, and the note of one that the worker has answered itself.
+_QUERIES = ("lone", "read_many", "scan", "long scan", "exception", "request")
+LOCAL_READS, LOCAL = (*_QUERIES, *(f"{each} by lease" for each in _QUERIES), "stale"), "local"
 #: While a file of this name exists, the callers begin no calls, and each machine audits its database.
 HOLD = "hold"
 #: While this one exists, the harness has waited long. A caller that has just written leaves the processors to the others.
@@ -47,10 +50,14 @@ class Call:
     outcome: str = UNKNOWN
     steps: list[dict[str, Any]] = field(default_factory=list)
     note: str = ""
-    """The error, or the result of an audit."""
+    """The error, the result of an audit, or ``LOCAL``."""
 
     def step(self, do: str, key: int, text: object) -> None:
         self.steps.append({"do": do, "key": key, "text": str(text)})
+
+    def saw(self, texts: Iterable[str]) -> None:
+        for key, text in enumerate(texts):
+            self.step("read", key, text)
 
     @property
     def item(self) -> str:

@@ -1,6 +1,7 @@
 """The life of one cluster: its start, what must hold after each round, and its end. No verdict depends on a time but DEADLINE."""
 
 import contextlib
+import itertools
 import json
 import random
 import signal
@@ -12,7 +13,7 @@ from typing import Any
 
 import paxos.sql
 from end_to_end.faults import checker, sql_callers
-from end_to_end.faults.history import ACKNOWLEDGED, FINAL, HOLD, SLOW, History, present_part
+from end_to_end.faults.history import ACKNOWLEDGED, FINAL, HOLD, LOCAL, LOCAL_READS, SLOW, History, present_part
 from end_to_end.faults.machines import (
     CALLERS,
     DEADLINE,
@@ -38,6 +39,7 @@ class Life:
         #: The leader of each group, after the last healing.
         self.leaders: dict[str, int] = {}
         self.zoned = False
+        self._shares = self.choose.sample([True, False], 2)
         self._first_part = present_part() - sql_callers.LOOK_BACK_PARTS
 
     @property
@@ -54,10 +56,18 @@ class Life:
         for name in PLACED:
             self.operate(f"the group {name} is made", lambda client, name=name: client.create_group(name, kind=name))
         self.wait(self.without_vote, "all nodes vote")
-        for name in "", "tables", "sql":
-            self.operate("leases are on", lambda client, name=name: group_of(client, name).admin.set_lease(0.5))
+        self.switch_leases()
         self.wait(self.make_tables, "the database has its tables")
         self.heal()
+
+    def switch_leases(self) -> None:
+        """The voters of one model share its lease, and only the leader has that of the other. Each call swaps them."""
+        self._shares.reverse()
+        for name, shared in zip(("", "tables", "sql"), (*self._shares, self.choose.random() < 0.5), strict=True):
+            self.operate(
+                "leases are on",
+                lambda client, name=name, on=shared: group_of(client, name).admin.set_lease(0.5, shared=on),
+            )
 
     def make_tables(self) -> object:
         try:
@@ -78,11 +88,14 @@ class Life:
         self.wait(self.without_vote, "all nodes vote and apply values")
 
     def heal(self) -> None:
-        """Starts what is dead. Waits until all nodes vote, each caller writes, and even stale reads show new data."""
+        """Starts what is dead. Waits until all nodes vote, each caller writes, stale reads are new, and workers read locally."""
         self.history.forget()
+        for machine in self.machines:
+            machine.deploy_workers()
         self.revive()
         self.wait(lambda: self.without_write(self.machines), "each caller writes")
         self.wait(self.without_news, "stale reads of the database show new data")
+        self.wait(self.without_local_read, "the workers of each machine read locally")
         models = set(checker.CONTROLS)
         self.wait(lambda: models - {call.model for call in self.history.read() if call.writes}, "each model is written")
 
@@ -134,6 +147,15 @@ class Life:
         fresh = {call.process for call in stale for step in call.steps if new.intersection(step["text"].split())}
         return {machine.names["clients"] for machine in self.machines} - fresh
 
+    def without_local_read(self) -> set[str]:
+        parents = {call.process.partition("w")[0] for call in self.history.read() if call.note == LOCAL}
+        return {machine.names["workers"] for machine in self.machines if "workers" in machine.roles} - parents
+
+    def reads_that_were_never_local(self) -> set[tuple[str, str]]:
+        self.history.read()
+        done = {(call.kind, call.caller.split()[-1]) for call in self.history.calls.values() if call.note == LOCAL}
+        return set(itertools.product(LOCAL_READS, ("task", "thread"))) - done
+
     @contextlib.contextmanager
     def audit(self) -> Iterator[None]:
         """Holds the calls until all nodes have the same sound file, and the same checksum of the values in each group."""
@@ -173,6 +195,7 @@ class Life:
             return {"lock at a node", "lock by a client", "sqlite3, in chains"} - done
 
         self.wait(idle, "the callers have written for which no round waits")
+        self.wait(self.reads_that_were_never_local, "each kind of read was local")
         with self.audit():
             (parts := self.cluster.base / "parts").write_text(
                 json.dumps(list(range(self._first_part, present_part() + 1)))
@@ -187,6 +210,10 @@ class Life:
         for call in calls:
             if call.steps and call.kind != "final" and not call.token.endswith("-end"):
                 self.counts[f"calls {call.outcome}"][call.caller] += 1
+            if "worker" in call.caller and call.kind in LOCAL_READS and call.outcome == ACKNOWLEDGED:
+                self.counts["workers' reads, local" if call.note == LOCAL else "workers' reads, at a node"][
+                    call.kind
+                ] += 1
             if call.note.startswith("CommandFailed"):
                 self.counts["failed commands"][call.note.partition(" has raised ")[2].partition(":")[0]] += 1
             if call.kind.startswith("slow"):

@@ -42,14 +42,15 @@ CALLERS = {
     ),
     "sqlalchemy": ("SQLAlchemy", "SQLAlchemy async"),
     "django": ("Django",),
+    "workers": (),  # they come and go; see workers.py
 }
 #: The roles on the first to the sixth machine. A machine without "embedded" has ``paxos run``.
 ROLES = (
-    ("clients", "sqlalchemy"),
+    ("clients", "sqlalchemy", "workers"),
     ("clients", "embedded", "django"),
-    ("clients",),
+    ("clients", "workers"),
     ("clients", "embedded"),
-    ("clients",),
+    ("clients", "workers"),
     ("clients",),
 )
 #: With these limits, the nodes make a checkpoint every few seconds, and a node that was away must often fetch one.
@@ -106,6 +107,8 @@ class Machine(Node):
         #: By their roles: the processes beside the node, and the names of all processes with callers.
         self.callers: dict[str, subprocess.Popen[bytes]] = {}
         self.names: dict[str, str] = {}
+        #: The release with which the process of each role was started.
+        self.releases: dict[str, int] = {}
         #: The groups that were on other nodes at the last call of ``statuses``.
         self.lacks: set[str] = set()
         self.clock.write_bytes(bytes(8))
@@ -132,7 +135,13 @@ class Machine(Node):
     def start_callers(self) -> None:
         for role in self.roles:
             if role != "embedded" and role not in self.callers:
-                self.callers[role] = self.spawn(self.program(role))
+                self.callers[role], self.releases[role] = self.spawn(self.program(role)), self.release
+
+    def deploy_workers(self) -> None:
+        """Ends workers that have another release than their node. They cannot read its rows."""
+        if "workers" in self.callers and self.releases["workers"] != self.release:
+            self.check_alive()
+            end([self.callers.pop("workers")])
 
     def processes(self, *, node: bool = True, callers: bool = True) -> list[subprocess.Popen[bytes]]:
         return [*([self.process] if node and self.process else []), *(self.callers.values() if callers else [])]

@@ -11,7 +11,7 @@ import threading
 from pathlib import Path
 
 import paxos
-from end_to_end.faults import sql_callers
+from end_to_end.faults import sql_callers, workers
 from end_to_end.faults.history import ACKNOWLEDGED, FINAL, Place
 from end_to_end.faults.sql_callers import Alchemy, Django, Sqlite
 from end_to_end.faults.typed_callers import Typed
@@ -119,4 +119,7 @@ if __name__ == "__main__":
     threading.excepthook = end_process
     faulthandler.register(signal.SIGUSR1)
     sql_callers.give_up_early()
-    asyncio.run(globals()[sys.argv[1]](Place(**json.loads(sys.argv[2]))))
+    role, given = sys.argv[1], Place(**json.loads(sys.argv[2]))
+    if role == "workers":
+        workers.supervise(given)
+    asyncio.run(globals()[role](given))

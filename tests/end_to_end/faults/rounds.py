@@ -170,6 +170,11 @@ def hand_over(life: Life) -> Iterator[None]:
     yield
 
 
+def switch_leases(life: Life) -> Iterator[None]:
+    life.switch_leases()
+    yield
+
+
 def restart(life: Life, machines: Victims) -> None:
     """Stops one node after the other in good order, and starts it with the release of the cluster."""
     for number, machine in enumerate(machines, 1):
@@ -308,7 +313,7 @@ FAULTS = {
     "blackout": power_loss,
     "lost_disk": lost_disk,
 }
-PROCEDURES = {each.__name__: each for each in (hand_over, deploy, rollback, replace, resize)} | MOVES
+PROCEDURES = {each.__name__: each for each in (hand_over, switch_leases, deploy, rollback, replace, resize)} | MOVES
 NEED_ZONES = ("lost_zone", *MOVES)
 
 

@@ -6,6 +6,7 @@ import functools
 import itertools
 import os
 import time
+from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
@@ -42,8 +43,20 @@ class Typed(Caller):
 
     @property
     def group(self) -> Any:
-        group = self.target if self.model == "objects" else self.target.group(self.model)
-        return InThread(group) if isinstance(self.target, paxos.SyncClient) else group
+        return self.group_of(self.target)
+
+    def group_of(self, target: Any) -> Any:
+        group = target if self.model == "objects" else target.group(self.model)
+        return InThread(group) if isinstance(target, paxos.SyncClient) else group
+
+    @contextlib.contextmanager
+    def undone(self, call: Call) -> Iterator[None]:
+        """Records the state that the exception of a command shows."""
+        try:
+            yield
+        except app.Undone as error:
+            call.saw(error.args)
+            raise
 
     def outcome_of(self, error: Exception, call: Call) -> str:
         if isinstance(error, paxos.CommandFailed):
@@ -84,8 +97,7 @@ class Typed(Caller):
     async def read(self, kind: str, timeout: float = 3) -> Call:
         options = {"consistency": kind if kind in READS else "linearizable", "timeout": timeout}
         with self.attempt(kind) as call:
-            for key, text in enumerate(await self.group.read(self.machine.get(call.part), **options)):
-                call.step("read", key, text)
+            call.saw(await self.group.read(self.machine.get(call.part), **options))
         return call
 
     def begin_append(self, call: Call) -> Any:
@@ -127,7 +139,7 @@ class Typed(Caller):
                     assert not early, f"execute_many has applied {early} before {call.token}"
 
     async def write(self, kind: str) -> None:
-        with self.attempt(kind) as call:
+        with self.attempt(kind) as call, self.undone(call):
             command = self.begin_append(call)
             if kind == "long":
                 texts, ticket = await self.group.execute(
@@ -138,8 +150,7 @@ class Typed(Caller):
             else:
                 send = self.group.propose if kind.endswith("propose") else self.group.execute
                 texts, ticket = await send(command, timeout=self.choose.choice([0.3, 3]))
-            for key, text in enumerate(texts):
-                call.step("read", key, text)
+            call.saw(texts)
         if call.outcome == ACKNOWLEDGED and self.choose.random() < 0.5:
             with self.attempt("ticket"):
                 stored = await self.group.read(self.machine.ticket(call.item), timeout=3)
