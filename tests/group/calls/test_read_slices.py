@@ -283,3 +283,31 @@ def test_one_long_read_after_the_other_does_not_starve_the_writes(machine: Any, 
     query, write = (SlowTyped.get(), SlowTyped.add()) if machine is SlowTyped else (b"get", b"add")
     with SimCluster(machine, seed=1, max_wait=1) as cluster:
         cluster.run(story())
+
+
+def test_a_turn_of_the_queries_waits_for_apply_on_its_own_thread() -> None:
+    """The group is nearly always applying when the run queue gives its queries their turn (rule 91)."""
+
+    class Watched(SlowOwnThread):
+        def read(self, query: bytes) -> bool:
+            take_time(0.03)
+            return applier.applying
+
+    async def story() -> None:
+        async def write() -> None:
+            while not reads.done():
+                await client.execute(b"add")
+
+        client = await cluster.connect(1)
+        await client.execute(b"add")
+        reads = asyncio.gather(*[client.read(b"get", consistency="stale", timeout=30) for _ in range(40)])
+        await asyncio.gather(reads, *[write() for _ in range(8)], *[other(client) for _ in range(2)])
+        assert await reads == [False] * 40
+
+    async def other(client: paxos.Client) -> None:
+        for _ in range(20):
+            await client.read(b"get", timeout=30)
+
+    with SimCluster(Watched, seed=1) as cluster:
+        applier = cluster.node(1)._calls.group.applier
+        cluster.run(story())
