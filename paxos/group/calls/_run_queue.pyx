@@ -20,9 +20,7 @@ cdef int64_t LONGEST_PAUSE_NS = 50_000_000
 
 cdef class QueuedWork:
     """The commands or the queries of a group. A subclass has ``run(until)``, which returns whether it could go on.
-
-    If it may have leases, it also has ``run_leases(until)``.
-    """
+    If it may have leases, it also has ``run_leases(until)``."""
 
 
 cdef class RunQueue:
