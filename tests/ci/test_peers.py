@@ -167,6 +167,27 @@ def test_tpcc_is_published_alone_and_only_if_consistent(tmp_path: Path, monkeypa
     assert "1 warehouse, the best rate of each | 90 | 30 | 3.0" in words
 
 
+@pytest.mark.programs
+def test_the_workers_are_published_alone_and_only_if_complete(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.syspath_prepend(TOP)
+    monkeypatch.syspath_prepend(TOP / "benchmarks")
+    main, tables = importlib.import_module("peers.__main__"), importlib.import_module("peers.tables")
+    monkeypatch.setattr(main, "TOP", tmp_path)
+    shutil.copy(TOP / "README.md", tmp_path)
+    file = shutil.copytree(TOP / "docs/explanation", tmp_path / "docs/explanation") / "peers/results.json"
+    expected = msgspec.json.decode(file.read_bytes(), type=tables.Results)
+    run = expected.workers = tables.Results("", "", 1)
+    run.systems["workers"] = tables.Measured("", "", {load: [{"values_per_s": 30}] * 5 for load in main.MIXES})
+    with pytest.raises(click.ClickException, match="unchanged: postgresql-workers"):
+        main.write_documents(tables.Results("", "", 1, workers=run))
+    windows = {load: [{"values_per_s": 10}] * 5 for load, (_, mix) in main.MIXES.items() if not mix.peer}
+    run.systems["postgresql-workers"] = tables.Measured("", "", windows)
+    main.write_documents(tables.Results("", "", 1, workers=run))
+    assert msgspec.json.decode(file.read_bytes(), type=tables.Results) == expected
+    for page in "README.md", "docs/explanation/peers.md":
+        assert "five in a request | 30 | 10 | 3.0" in " ".join((tmp_path / page).read_text().split())
+
+
 def test_a_long_run_counts_each_slow_call(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.syspath_prepend(TOP / "benchmarks")
     load, tables = importlib.import_module("harness.load"), importlib.import_module("peers.tables")
