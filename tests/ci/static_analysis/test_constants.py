@@ -32,6 +32,7 @@ WHOLE = re.compile(r"VERSION|FORMAT|MAGIC|ALPHA|(MILLI|MICRO)?SECOND|MS|MBIT")
 #: Codes, flags, special values and tuples of several things have no unit. The paths are below paxos/.
 WITHOUT_UNIT = {
     "group/checkpoints/manifest.py": "UNCOMPRESSED|ZSTD",
+    "group/members/leadership.py": "LEASE_SHARED",
     "typed/write_sets/timers.py": "_NO_PAUSE",
     "group/system/timers.py": "UNTIL_RESUMED",
     "group/system/records.py": "NO_STATE",
