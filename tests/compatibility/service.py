@@ -74,6 +74,8 @@ KINDS = {
 }  # fmt: skip
 #: Each of these groups has the kind of its name.
 GROUPS = *KINDS, "shop"
+#: The group whose voters begin to share a lease in each round.
+SHARING = {1: "counter", 2: "dict"}
 
 
 @contextmanager
@@ -115,7 +117,7 @@ def fill(node: paxos.SyncNode, serve: str, shop: Any) -> dict[str, Any]:
     node.create_group("dropped", kind="counter").execute(Counter.add("gone", 1))
     groups = {kind: node.create_group(kind, kind=kind) for kind in GROUPS}
     node.drop_group("dropped")
-    noted: dict[str, Any] = {"cursors": {}, "tokens": []}
+    noted: dict[str, Any] = {"cursors": {}, "tokens": [], "shared leases": [*SHARING.values()]}
     for name, bank in banks(node).items():
         bank.admin.set_key_lifetime(YEAR)  # an outage does not count, so these keys never expire in a test
         noted["cursors"][name] = bank.read(Bank.books(), with_cursor=True)[1]
@@ -133,6 +135,7 @@ def fill(node: paxos.SyncNode, serve: str, shop: Any) -> dict[str, Any]:
             Queue.on(groups["queue"], "mail").put(("letter", number))
             noted["tokens"].append(groups["lock"].execute(Lock.acquire(f"door {number}", b"claim" + bytes(11), 3600.0)))
             shops.fill(groups["shop"], shop, number)
+            groups[SHARING[number]].admin.set_lease(0.25, shared=True)
             with db:
                 db.executemany("insert into stock values (?, ?, ?)", rows(number))
             if number == ROUNDS[0]:
@@ -153,6 +156,9 @@ def check(node: paxos.SyncNode, serve: str, shop: Any, noted: dict[str, Any], *,
 
     assert read("counter", Counter.total("visits")) == sum(ROUNDS)
     assert Dict.on(node.group("dict"), timeout=DEADLINE).items() == [(f"key {n}", {"list": [n, None]}) for n in ROUNDS]
+    for name in noted.get("shared leases", ()):
+        status = node.group(name).status()
+        assert (status.lease, status.lease_shared) == (0.25, True)
     queue = Queue.on(node.group("queue"), "mail", timeout=DEADLINE)
     for number, token in zip(ROUNDS, noted["tokens"], strict=True):
         assert read("kv", kv.encode_key(kv.OP_GET, b"key %d" % number)) == b"value %d" % number
