@@ -5,6 +5,7 @@ import inspect
 import threading
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from contextvars import copy_context
 from typing import TYPE_CHECKING, Any, overload
 
 from paxos import (
@@ -19,6 +20,7 @@ from paxos import (
     Refused,
     SyncGroup,
 )
+from paxos.group.calls.retry import LEASES
 from paxos.machine.inspection import signature_of
 from paxos.recipes.handle import AnyGroup
 from paxos.recipes.loop_or_thread import WATCH_SECONDS, Runner, finish, runner_for
@@ -190,7 +192,9 @@ class _Term:
             forget()
 
     async def _in_task(self, work: Coroutine[Any, Any, Any]) -> Any:
-        task = asyncio.get_running_loop().create_task(work)
+        context = copy_context()
+        context.run(LEASES.set, (*LEASES.get(), lambda: self._stopped))
+        task = asyncio.get_running_loop().create_task(work, context=context)
         self._stop_job = task.cancel
         try:
             await asyncio.wait([task])

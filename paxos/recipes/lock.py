@@ -43,6 +43,7 @@ from paxos import (
     command,
     query,
 )
+from paxos.group.calls.retry import LEASES
 from paxos.recipes.base import Recipe, schedule
 from paxos.recipes.handle import (
     TEMPORARY_ERRORS,
@@ -733,6 +734,10 @@ class _Guard:
         self._cancelled = False
         self._timer = task.get_loop().call_later(claim.seconds_until_check(), self._check)
         claim.on_loss(self._check)
+        LEASES.set((*LEASES.get(), self._has_cancelled))
+
+    def _has_cancelled(self) -> bool:
+        return self._cancelled
 
     def _check(self) -> None:
         self._timer.cancel()
@@ -745,4 +750,5 @@ class _Guard:
         """Disarms the guard. Returns True if this guard, and nobody else, has cancelled the task."""
         self._timer.cancel()
         self._claim.on_loss(None)
+        LEASES.set(tuple(each for each in LEASES.get() if each != self._has_cancelled))
         return self._cancelled and self._task.uncancel() <= self._earlier

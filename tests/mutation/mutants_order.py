@@ -25,6 +25,14 @@ ORDER: Final = (
         hunt="test group/calls/test_retry_loop.py::test_a_cancelled_call_is_repeated_only_in_doubt",
     ),
     Mutant(
+        "write-outlives-its-lease",
+        "52: the cancelled write of a former holder is repeated under the next one",
+        "group/calls/retry.py:_begin_attempt",
+        "self._drop(list(map(_has_lost_lease, self.completions)))",
+        "pass",
+        hunt="test recipes/test_late_writes.py::test_the_write_of_a_stopped_job_is_not_repeated",
+    ),
+    Mutant(
         "first-attempt-passes-a-cancelled-write",
         "97: the compiled first attempt of a client does not wait for a cancelled write",
         "remote/client/_attempts.pyx",

@@ -20,12 +20,14 @@ Calls move to new batches only if no attempt of the old one can run them, or if 
 happens to the *rest*, which the leader has not run (rule 88), and to a refused *mixed* batch, whose deadlines differ.
 
 **Cancelled calls** are left out, unless they are in doubt. Then they go on, and later writes wait for them (rule 97).
+Only a caller that has lost a lease gets no further attempt, because that would run under the next holder (rule 52).
 """
 
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from concurrent.futures import CancelledError
+from contextvars import ContextVar
 from copy import copy
 from typing import Any, ClassVar, Final, Protocol, Self
 
@@ -36,8 +38,19 @@ from paxos.group.tasks.completion import BatchRefused, Completion, NotRun, compl
 from paxos.group.tasks.retry import Retry
 from paxos.group.tasks.runner import Future, run_call
 from paxos.group.tasks.verdict import Verdict, judged
+from paxos.native.engine._wakeups import TaskFuture
 
 SOME_FAILED: Final = "some values have no result; see .outcomes"
+#: A function for each lock or leader's job around the caller. It returns whether that lease was lost.
+LEASES: Final[ContextVar[tuple[Callable[[], bool], ...]]] = ContextVar("paxos-leases", default=())
+
+
+def _has_lost_lease(completion: Any) -> bool:
+    """Returns whether a call was cancelled in the block of a lease that is lost by now."""
+    while hasattr(completion, "passes_to"):
+        completion = completion.passes_to
+    context = completion.get_context() if type(completion) is TaskFuture and completion.cancelled() else None
+    return context is not None and any([is_lost() for is_lost in context.get(LEASES, ())])
 
 
 def unanswered() -> NotAvailable:
@@ -252,6 +265,8 @@ class RetriedWrite(ABC):
         # A new write gets one attempt even with timeout=0. A rest has had its attempt, and the leader would return it again.
         if self.is_rest and self.now() >= self.retry.until:
             raise self.not_run_in_time()
+        if self.retry.doubt:
+            self._drop(list(map(_has_lost_lease, self.completions)))
         if self._numbers is None:
             self._drop_cancelled()
         elif self.ticket is not None and self.retry.doubt:
@@ -266,8 +281,12 @@ class RetriedWrite(ABC):
 
     def _drop_cancelled(self) -> None:
         if has_cancelled(completions := self.completions):
-            pairs = zip(self.left, completions, strict=True) if self._is_separate else ()
-            self.left = [at for at, completion in pairs if not completion.done()]
+            self._drop([completion.done() for completion in completions])
+
+    def _drop(self, are_gone: list[bool]) -> None:
+        if any(are_gone):
+            pairs = zip(self.left, are_gone, strict=True) if self._is_separate else ()
+            self.left = [at for at, is_gone in pairs if not is_gone]
             if not self.left:
                 raise CancelledError  # nobody gets this error
 

@@ -175,27 +175,27 @@ class Then:
 class ThenEach:
     """Like :class:`Then`, for ``propose_many``. ``forms`` has one function per value, or None to leave that result as is."""
 
-    __slots__ = ("_completion", "_forms")
+    __slots__ = ("_forms", "passes_to")
 
     def __init__(self, completion: Completion, forms: Sequence[Callable[[Any], object] | None]) -> None:
-        self._completion = completion
+        self.passes_to = completion
         self._forms = forms
 
     def done(self) -> bool:
-        return self._completion.done()
+        return self.passes_to.done()
 
     def set_result(self, results: Sequence[object], /) -> None:
         outcomes, errors = formed(self._forms, results)
         if errors:
             text = f"{errors} of {len(outcomes)} commands have raised an error; .outcomes has each result"
-            self._completion.set_exception(PartialOutcome(text, outcomes))
+            self.passes_to.set_exception(PartialOutcome(text, outcomes))
         else:
-            self._completion.set_result(outcomes)
+            self.passes_to.set_result(outcomes)
 
     def set_exception(self, error: BaseException, /) -> None:
         if isinstance(error, PartialOutcome):
             error = PartialOutcome(str(error), formed(self._forms, error.outcomes)[0])
-        self._completion.set_exception(error)
+        self.passes_to.set_exception(error)
 
 
 @dataclass(slots=True)

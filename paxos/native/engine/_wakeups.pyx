@@ -87,7 +87,11 @@ cdef class TaskFuture:
             return False
         note_cancellation()
         self.end(CANCELLED, msg)
+        self.context = None if self.context is None else self.context.copy()
         return True
+
+    def get_context(self):
+        return self.context
 
     def cancelled(self):
         return self.state == CANCELLED
