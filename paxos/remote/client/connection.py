@@ -87,12 +87,11 @@ class NodeConnection(ClientSession, asyncio.BufferedProtocol):
             self.connection_lost(None)  # the loop does not report the end of a connection during its handshake
             raise
 
-    def limit_retransmission(self) -> None:
-        """Lets TCP end this connection if the machine is dead. The calls that stay on it may have no timeout."""
-        if self.open and (sock := self.transport.get_extra_info("socket")) and not self.address.startswith("unix:"):
-            limit_retransmission(sock, _RETRANSMIT_SECONDS)
-
     def on_failure(self, call: Call, failure: Failure, reason: Exception | str) -> None:
+        # TCP must end this connection if the machine is dead, because the calls that stay on it may have no timeout.
+        is_unheard = failure in (Failure.SILENT, Failure.LATE) and self.open and not self.address.startswith("unix:")
+        if is_unheard and (sock := self.transport.get_extra_info("socket")):
+            limit_retransmission(sock, _RETRANSMIT_SECONDS)
         self.dialer.owner.failed(self, call, failure, reason)
 
     def on_identity(self, node: Identity) -> None:

@@ -253,7 +253,6 @@ class Router:
                     other.retire()
                     if other is self.home.own:
                         self.home.own = None  # it has not failed, so it keeps its turn
-        connection.limit_retransmission()
         connection.retire()
 
     def has_way_out(self, connection: NodeConnection, is_silent: bool) -> bool:

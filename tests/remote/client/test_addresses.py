@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import math
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -87,6 +88,17 @@ def test_a_client_stays_with_a_node_that_is_only_busy(net: Net) -> None:
     hello.answer(b'{"cluster_token":"first","epoch":1}')
     sent.answer(b"slow")
     assert (outcome(done), net.requests(3), [each for each in net.sockets if each.open]) == (b"slow", [], [sent.socket])
+
+
+@pytest.mark.parametrize(
+    ("given", "kind"), [("a", Kind.ONCE), ("a", Kind.READ), ("a", Kind.PINNED), ("ab", Kind.PINNED)]
+)
+def test_tcp_ends_a_call_without_a_timeout_if_its_machine_is_dead(net: Net, given: str, kind: Kind) -> None:
+    """A probe that is not acknowledged switches keepalive off, and Linux would retransmit it for 15 minutes."""
+    net.connect(given).begin(Call(Future(), TargetGroup(), "CHECKPOINT", 9, (), kind, hold=math.inf))
+    sent, net.silent, net.nodes["a"] = net.request(), "a", DOWN
+    net.advance(2.1)
+    assert (len(sent.socket.probes), sent.socket.limit) == (1, 25)
 
 
 @pytest.mark.parametrize("node_id", [0, 2])
