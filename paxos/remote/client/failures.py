@@ -81,7 +81,7 @@ TABLE: Final[dict[Kind, tuple[Action, ...]]] = {
     #                    else-  not at other  time   final broken silent no     late   unsent
     #                    where  leader release over                      leader
     Kind.QUERY:         (_NEXT, _NEXT, _NEXT, _MOVE, _END, _NEXT, _BOTH, _BOTH, _MOVE, _NEXT),
-    Kind.COPY:          (_NEXT, _NEXT, _NEXT, _MOVE, _END, _NEXT, _WAIT, _WAIT, _MOVE, _NEXT),
+    Kind.COPY:          (_NEXT, _NEXT, _NEXT, _MOVE, _END, _NEXT, _WAIT, _NEXT, _MOVE, _NEXT),
     Kind.LEFT:          (_NONE,) * len(Failure),
     Kind.READ:          (_NEXT, _NEXT, _END,  _MOVE, _END, _NEXT, _NEXT, _NEXT, _MOVE, _NEXT),
     Kind.POLL:          (_NEXT, _NEXT, _END,  _MOVE, _END, _NEXT, _NEXT, _WAIT, _MOVE, _NEXT),

@@ -208,6 +208,17 @@ def test_a_read_leaves_a_node_that_is_cut_off_and_answers_other_calls() -> None:
         sim.run(main())
 
 
+def test_a_read_passes_all_nodes_of_a_minority() -> None:
+    async def main() -> None:
+        await prepare(sim.node(1))
+        client = await sim.connect()
+        sim.partition([1, 2], [3, 4, 5])
+        assert await client.read(GET, timeout=6) == 1
+
+    with SimCluster(Ledger, kinds={"ledger": Ledger}, nodes=5, seed=1) as sim:
+        sim.run(main())
+
+
 @pytest.mark.parametrize("left_out", [1, 2, 3])
 @pytest.mark.parametrize(("name", "closes"), [("wait_ready", True), ("drop_group", False)])
 def test_a_call_finds_the_majority_that_returns_after_it_has_tried_each_node(

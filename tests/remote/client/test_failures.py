@@ -21,7 +21,7 @@ from scripted_nodes import Net, Sent, outcome
 EXPECTED = """
               ELSEWHERE NOT_AT_LEADER OTHER_RELEASE TIME_OVER FINAL BROKEN SILENT NO_LEADER LATE   UNSENT
 QUERY         next>     next>         next>         error>    error next>  both>  both>     lost>  -
-COPY          next>     next>         next>         error>    error next>  waits> waits     lost>  -
+COPY          next>     next>         next>         error>    error next>  waits> next>     lost>  -
 LEFT          gone      gone          gone          gone      gone  gone>  waits  waits     gone   -
 READ          next>     next>         error         error>    error next>  next>  next>     lost>  -
 POLL          next>     next>         error         error>    error next>  next>  waits     lost>  -
