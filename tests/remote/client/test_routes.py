@@ -23,7 +23,7 @@ from paxos.remote.rpc.cluster_identity import Identity
 from paxos.remote.rpc.rpcs import Place
 from paxos.testing import SimCluster
 from ports import free_port
-from scripted_nodes import DOWN, Net, outcome
+from scripted_nodes import DOWN, Net, Sent, outcome
 
 pytestmark = pytest.mark.slow
 
@@ -356,6 +356,37 @@ def test_a_client_goes_to_the_best_node_of_a_group_and_after_a_refusal_to_the_ne
         for sent in net.requests():
             sent.answer(msgspec.json.encode(place))
     assert outcome(done) == b"ok"
+
+
+@pytest.mark.parametrize(
+    ("given", "everywhere", "node"),
+    [("TCP", False, "c"), ("TCP", True, "a"), ("Unix", False, "a"), ("CLI", False, "a")],
+)
+def test_a_client_leaves_its_node_only_to_spread_the_load(net: Net, given: str, everywhere: bool, node: str) -> None:
+    """Node a lacks the group for a moment, and later node b fails. By then, the refusal of node a is forgotten."""
+    link = net.connect("abc", step_timeout=given == "CLI")
+    net.nodes = {node: Identity("first", 1, node_id=id_) for id_, node in enumerate("abc", 1)}
+    if given == "Unix":
+        link.dialer.addresses[0] = "unix:a"
+        link.dialer.targets[0] = "unix:a", 0
+        net.create_unix_connection = net.create_connection  # type: ignore[assignment, method-assign]
+
+    def read() -> None:
+        net.group(TargetGroup("g")).read(Future[Any](), [b"q"], True, "stale", None, 2, None, False)
+
+    def next_read(order: list[int]) -> Sent:
+        while (sent := net.request()).name == "LOCATE":
+            sent.answer(msgspec.json.encode(Place(order, {}, everywhere)))
+        return sent
+
+    read()
+    net.request().answer(NotHere("elsewhere"))
+    (sent := next_read([2, 3, 1])).answer(b"ok")
+    assert sent.socket.node == "b"
+    sent.socket.abort()
+    net.advance(10)
+    read()
+    assert next_read([3, 2, 1]).socket.node == node
 
 
 def test_a_client_dials_only_new_and_safe_addresses(net: Net) -> None:
