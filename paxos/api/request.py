@@ -17,7 +17,7 @@ from typing import Any, Final
 from paxos.api.backend import GroupCalls
 from paxos.group.tasks._forks import ProcessBound
 from paxos.group.tasks._pending import BLOCK, SEEN
-from paxos.group.tasks.completion import ENDED, Completion, Then
+from paxos.group.tasks.completion import Completion, Then
 from paxos.machine._calls import Query
 from paxos.syscalls import boottime
 
@@ -30,19 +30,19 @@ class _Confirmations:
 
     def __init__(self) -> None:
         loop = _get_running_loop()
-        self._now = (
-            loop.time if loop is not None and hasattr(loop, "random_bytes") else boottime
-        )  # the simulator's loop
-        self._lock = threading.Lock()
+        # Only the simulator's loop has `random_bytes`.
+        self._now = loop.time if loop is not None and hasattr(loop, "random_bytes") else boottime
+        self._lock = threading.RLock()  # a finalizer or a signal handler may write while its thread holds the lock
         self._writes: deque[Completion] = deque()  # empty unless the first one is in flight
         self._present: dict[Any, Any] | None = None
         self._until = 0.0
 
-    def end(self, write: Completion = ENDED) -> None:
+    def end(self, write: Completion | None = None) -> None:
         """Ends them all. There are no new ones until ``write`` is done, because they might not cover it."""
         with self._lock:
             self._present = None
-            self._writes.append(write)
+            if write is not None:
+                self._writes.append(write)
             self._forget_done()
 
     def present(self) -> dict[Any, Any] | None:
@@ -57,8 +57,9 @@ class _Confirmations:
 
     def _forget_done(self) -> bool:
         """Returns whether a write is in flight."""
-        while self._writes and self._writes[0].done():
-            self._writes.popleft()
+        while self._writes and (first := self._writes[0]).done():
+            if self._writes and self._writes[0] is first:  # a finalizer may have come between
+                self._writes.popleft()
         return bool(self._writes)
 
 
@@ -93,7 +94,7 @@ class RequestBlock(ProcessBound):
     def _innermost(self) -> RequestBlock | None:
         return self if self._is_open and not self.forked else next(iter(self._open_blocks()), None)
 
-    def end_confirmations(self, write: Completion = ENDED) -> None:
+    def end_confirmations(self, write: Completion | None = None) -> None:
         """Call this when a write begins, and when an event arrives."""
         if self._innermost() is not None:
             self._confirmations.end(write)

@@ -3,16 +3,21 @@
 import asyncio
 import contextlib
 import contextvars
+import threading
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 import paxos
 import paxos.sql
+from nodes import DEADLINE
 from paxos.api.request import CONFIRMED_SECONDS
+from paxos.group.tasks._pending import of_write
 from paxos.recipes import Dict, Lock
+from paxos.sql.request_block import end_block_reads, reached
 from paxos.testing import SimCluster
 
 
@@ -281,3 +286,28 @@ def test_a_block_never_goes_back_at_a_node_that_lags(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr("paxos.api.request.CONFIRMED_SECONDS", 1e6)
     with SimCluster(Shop, seed=1) as cluster:
         cluster.run(main())
+
+
+@pytest.mark.parametrize("during", ["the clock", "a look at a write"])
+def test_a_finalizer_may_commit_in_the_middle_of_a_read(during: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The garbage collector may run anywhere, and a cursor of sqlite3 commits when it is freed."""
+    garbage, found = list[str](), list[object]()
+
+    def collect(place: str) -> bool:
+        if place in garbage:
+            garbage.clear()
+            end_block_reads()
+        return True
+
+    def read() -> None:
+        with paxos.request():
+            write = of_write(Mock(done=bool))
+            write.done = lambda: collect("a look at a write")
+            garbage.append(during)
+            found.append(reached())
+
+    monkeypatch.setattr("paxos.api.request.boottime", lambda: collect("the clock"))
+    thread = threading.Thread(target=read, daemon=True)
+    thread.start()
+    thread.join(DEADLINE)
+    assert (garbage, found) == ([], [{}])
