@@ -1,13 +1,31 @@
-"""An event loop on a thread of its own, for programs that use threads."""
+"""An event loop on a thread of its own, for programs that use threads, and threads for the steps of a client that block."""
 
 import asyncio
 import concurrent.futures
 import threading
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from typing import Any
 
 from paxos.group.tasks.greenlets import greenlet_loop
 from paxos.syscalls import has_greenlets, monotonic
+
+
+def on_daemon_thread[T](name: str, work: Callable[[], T]) -> concurrent.futures.Future[T]:
+    """Runs work that must not delay the exit. Nobody can cancel the future. It gets an OSError if threads have run out."""
+
+    def run() -> None:
+        try:
+            outcome.set_result(work())
+        except Exception as error:
+            outcome.set_exception(error)
+
+    outcome = concurrent.futures.Future[T]()
+    outcome.set_running_or_notify_cancel()
+    try:
+        threading.Thread(target=run, name=name, daemon=True).start()
+    except RuntimeError as error:
+        outcome.set_exception(OSError(str(error)))
+    return outcome
 
 
 def _new_loop() -> asyncio.AbstractEventLoop:

@@ -3,10 +3,11 @@
 import asyncio
 import ipaddress
 import socket
-import threading
 from concurrent.futures import Future
 from contextlib import suppress
 from typing import Final
+
+from paxos.group.tasks.loop_thread import on_daemon_thread
 
 _REFRESH_SECONDS: Final = 0.25  # after this time the last answer counts, and the look-up goes on
 
@@ -32,10 +33,7 @@ class HostName:
         with suppress(ValueError):
             return [str(ipaddress.ip_address(self._host))]
         if (asking := self._asking) is None:
-            asking = self._asking = Future()
-            asking.set_running_or_notify_cancel()  # so a caller that leaves does not cancel it
-            # A daemon, because a slow name server must not delay the exit.
-            threading.Thread(target=self._ask, args=[asking], name="paxos-resolve", daemon=True).start()
+            asking = self._asking = on_daemon_thread("paxos-resolve", lambda: look_up(self._host))
         try:
             found = await asyncio.wait_for(asyncio.wrap_future(asking), _REFRESH_SECONDS if self._ips else seconds)
             self._ips = [*dict.fromkeys([ip for ip in self._ips if ip in found] + found)]
@@ -46,12 +44,6 @@ class HostName:
             if asking.done() and self._asking is asking:
                 self._asking = None
         return self._ips[:]
-
-    def _ask(self, asking: Future[list[str]]) -> None:
-        try:
-            asking.set_result(look_up(self._host))
-        except OSError as error:
-            asking.set_exception(error)
 
     def note_dial(self, ip: str) -> None:
         """The next connection begins with another address."""
