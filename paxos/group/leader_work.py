@@ -46,10 +46,6 @@ class LeaderWork:
         """The time that this node has measured since the last write set."""
         return 0
 
-    def query_facts(self) -> bytes:
-        """Returns all that a worker needs for ``self.paxos`` in a query on the applied state."""
-        return b""
-
     @property
     def is_eligible(self) -> bool:
         """Whether this node could run requests now, if it were the leader."""

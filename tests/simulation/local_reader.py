@@ -21,6 +21,7 @@ from paxos.typed.tables._tracker import Tracker
 from paxos.typed.tables.loading import show
 from paxos.typed.tables.stored import StoredState
 from paxos.typed.tables.tracking import VersionFacts, track
+from paxos.typed.write_sets.write_set_maker import WriteSetMaker
 
 __all__ = ["Answer", "LocalReader", "Sharer", "Version", "answer_of", "version_of"]
 
@@ -52,6 +53,7 @@ def version_of(side: GroupRuntime) -> Version | None:
     if not side.state.serves or applier.suspended or applier.applying or applier.readable() < 0 or applier.unverified():
         return None
     root = side.agreed.machines[0]
+    assert isinstance(side.leader_work, WriteSetMaker)
     return Version(applier.readable(), applied_state(root).pinned(), side.leader_work.query_facts(), root)
 
 

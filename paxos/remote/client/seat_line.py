@@ -82,15 +82,14 @@ class SeatLine:
         """Like :meth:`confirm`, for :meth:`want`."""
         return self._block(lambda waiter: self.want(need, waiter), seconds)
 
-    def close(self, *, forked: bool = False) -> None:
-        """Sends the waiting reads to the node. A ``forked`` child leaves them and the event loop to its parent."""
+    def close(self) -> None:
+        """Sends the waiting reads to the node."""
         if not self.is_closed:
             self.is_closed = True
-            if self._loop is not None and not forked:
+            if self._loop is not None:
                 self._loop.remove_reader(self._line)
             self._line.close()
-            if not forked:
-                self._give_up(float("inf"))
+            self._give_up(float("inf"))
 
     def _block(self, begin: Callable[[Waiter], bool], seconds: float) -> int:
         needs: list[int] = []

@@ -7,7 +7,7 @@ from paxos.typed.tables._rows cimport Pin, Rows
 @cython.final
 cdef class RowSeat:
     cdef object __weakref__
-    cdef readonly uint64_t applied, number, layout_changes
+    cdef readonly uint64_t applied, layout_changes
     cdef readonly bytes facts
     cdef readonly dict states, sections
     cdef object sock

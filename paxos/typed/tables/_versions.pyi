@@ -36,7 +36,6 @@ class RowSeat:
     """
 
     applied: int
-    number: int
     facts: bytes
     layout_changes: int
     states: dict[int, StoredState]

@@ -34,7 +34,7 @@ cdef extern from "<sys/socket.h>":
     int MSG_DONTWAIT
 
 cdef enum:
-    ARENA_FORMAT = 2                # raise it with each change of these structs, of Piece, of TreeNode, or of the entries
+    ARENA_FORMAT = 3                # raise it with each change of these structs, of Piece, of TreeNode, or of the entries
     CHECK_NS = 100_000_000          # between two checks of a worker that its node lives
 
 cdef int64_t SILENT_NS = 3_000_000_000
@@ -48,7 +48,7 @@ cdef struct Head:                   # the first bytes of an arena
     uint64_t pulse, is_retired
 
 cdef struct Summary:
-    uint64_t number, applied, layout_changes
+    uint64_t applied, layout_changes
 
 cdef struct Section:                # its zones follow
     uint64_t root, count, size, checksum
@@ -85,7 +85,7 @@ cdef class RowVersions:
         self.free()
 
     def publish(self, uint64_t applied, bytes facts not None):
-        cdef Summary summary = Summary(self.head.number + 1, applied, 0)
+        cdef Summary summary = Summary(applied, 0)
         cdef Py_ssize_t size = sizeof(Summary) + len(facts)
         cdef list sections = []
         cdef Rows rows
@@ -248,7 +248,7 @@ cdef class RowSeat:
             if rows.zones:
                 rows.zones = tuple([(<const int64_t *>at)[zone] for zone in range(len(rows.zones))])
                 at += len(rows.zones) * sizeof(int64_t)
-        self.number, self.applied, self.layout_changes = summary.number, summary.applied, summary.layout_changes
+        self.applied, self.layout_changes = summary.applied, summary.layout_changes
         self.facts = data[at - <const char *>data:]
         return 0
 

@@ -173,6 +173,7 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
         return present
 
     def query_facts(self) -> bytes:
+        """Returns all that a worker needs for ``self.paxos`` in a query on the applied state."""
         times = self._agreed.times
         runs_on = self._ballot[0] and self._restores == self._applier.restores and not self.misses_time
         return pack_facts(self._agreed.context, times.steady, times.time, self._since if runs_on else None)
