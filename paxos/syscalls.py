@@ -97,9 +97,8 @@ def memory_file(size: int) -> FileIO:
 
 def seal(file: FileIO, *, writes: bool) -> None:
     """Fixes the size of a :func:`memory_file` for good. With ``writes``, only the present mappings can still change it."""
-    fcntl.fcntl(
-        file, 1033, 1 | 2 | 4 | (16 if writes else 0)
-    )  # F_ADD_SEALS: F_SEAL_SEAL, SHRINK, GROW and FUTURE_WRITE
+    # F_ADD_SEALS: F_SEAL_SEAL, SHRINK, GROW and FUTURE_WRITE
+    fcntl.fcntl(file, 1033, 1 | 2 | 4 | (16 if writes else 0))
 
 
 def mounted() -> list[tuple[str, str]]:

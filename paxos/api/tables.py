@@ -66,12 +66,8 @@ class _Common(Unpicklable):
     ) -> None:
         if not (isinstance(machine_class, type) and issubclass(machine_class, Replicated)):
             raise TypeError(f"tables() takes a class that is derived from paxos.Replicated, not {machine_class!r:.80}")
-        self._calls, self._expect, self._expect_awaited, self._now = (
-            calls,
-            waiter.expect,
-            waiter.expect_awaited,
-            waiter.now,
-        )
+        self._calls, self._now = calls, waiter.now
+        self._expect, self._expect_awaited = waiter.expect, waiter.expect_awaited
         self._machine_class, self._machine, self._timeout = machine_class, machine, timeout
         self._makers = add_table_calls(machine_class)
         #: The table for each name. An attribute is its own table.

@@ -62,9 +62,8 @@ def local_queries(cls: type[Replicated]) -> frozenset[str]:
     add_table_calls(cls)
     queries = rules_of(cls).queries
     methods = [*queries.methods.values(), *queries.built_in.values()]
-    has_replaced = any(
-        each.is_of_recipe and not each.is_local for each in methods
-    )  # the recipe's other queries may call it
+    # The other queries of a recipe may call one that the user has replaced.
+    has_replaced = any(each.is_of_recipe and not each.is_local for each in methods)
     return frozenset(each.name for each in methods if each.is_local and not (has_replaced and each.is_of_recipe))
 
 

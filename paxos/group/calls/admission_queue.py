@@ -81,9 +81,8 @@ class Chunk(msgspec.Struct):
     calls: Sequence[bytes]
     priority: Priority
     arrived_at: int
-    is_cancelled: Callable[[], bool] = (
-        bool  # whether the callers have given up, and no other attempt can run their calls
-    )
+    #: Whether the callers have given up, and no other attempt can run their calls.
+    is_cancelled: Callable[[], bool] = bool
     size_class: int = 0  # of a list: the number of binary digits of its length
 
 

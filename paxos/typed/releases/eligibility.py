@@ -437,9 +437,8 @@ class Eligibility:
         if not self._is_recorded():
             return SchemaVerdict(refusal=self._cluster_refusal)
         if self._due_drops() or self._first_group_lags():
-            return (
-                SchemaVerdict()
-            )  # an alarm might be false, because the layout or the recorded schemas are about to change
+            # An alarm might be false, because the layout or the recorded schemas are about to change.
+            return SchemaVerdict()
         if self._host.agreed.has_begun and not self._answers_queries():
             return self._candidate().verdict(layout_error=self._view.refusal() or self._default_error(), row_error="")
         return self._candidate().verdict(layout_error="", row_error=self._row_scan.error)
