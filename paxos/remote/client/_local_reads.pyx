@@ -54,6 +54,7 @@ cdef class ScanPin:
     """Keeps the version of a reader pinned, for as long as a scan refers to this object."""
 
     cdef ReaderUse reader
+    cdef object path, group     # the path forgets a group that only this scan uses
 
     def __del__(self):
         self.reader.seat.unpin()
@@ -122,10 +123,14 @@ cdef class LocalRead:
 
     cdef begin(self):
         cdef ReaderUse reader
+        cdef ScanPin pin
         if type(self.consistency) is ScanConsistency and (self.consistency != "stale" or self.consistency.pin is not None):
             if self.consistency != "stale" or type(self.consistency.pin) is not ScanPin:
                 return self.leave("needs_node")
-            self.reader = (<ScanPin>self.consistency.pin).reader
+            pin = self.consistency.pin
+            if pin.path is not self.path:       # this is a forked child
+                return self.leave("not_mapped")
+            self.reader, self.group = pin.reader, pin.group
             return self.run(0, False, True) if self.finds_machine() else None
         for reader in <list>self.group.readers:
             if not reader.is_taken:
@@ -222,11 +227,12 @@ cdef class LocalRead:
         try:
             self.reader.facts.data = seat.facts
             tracker.begin(applied < need)
-            outcomes = self.outcomes(seat)
+            outcomes = self.outcomes(seat, is_pinned)
             is_good = applied >= need or self.reader.line.board.allows(tracker, applied, need, is_leased)
             if is_good and outcomes and type(self.consistency) is ScanConsistency and not is_pinned:
                 pin = ScanPin.__new__(ScanPin)
-                pin.reader, self.consistency.pin, is_pinned = self.reader, pin, True
+                pin.reader, pin.path, pin.group = self.reader, self.path, self.group
+                self.consistency.pin, is_pinned = pin, True
         finally:
             if not is_pinned:
                 seat.unpin()
@@ -241,7 +247,7 @@ cdef class LocalRead:
             return self.leave("node_behind")    # a wait may need the leader, which a stale read must not
         self.wait(need)
 
-    cdef list outcomes(self, seat):
+    cdef list outcomes(self, seat, bint is_pinned):
         """Returns the encoded outcome of each query, or None if the node must give them. After the timeout, there are none."""
         cdef Query query
         cdef list outcomes = []
@@ -258,7 +264,8 @@ cdef class LocalRead:
                 size += len(outcome)
                 if (left := self.deadline + <double>GRACE_SECONDS - boottime()) <= 0:
                     return []
-                if size > MOST_BYTES or self.reader.key_tracker.needs_node or outcome.find(WITHHELD_MARK) >= 0:
+                needs_node = size > MOST_BYTES or self.reader.key_tracker.needs_node or outcome.find(WITHHELD_MARK) >= 0
+                if needs_node and not is_pinned:        # no node has the rows that a scan has pinned here
                     return None
                 outcomes.append(outcome)
         except PaxosError:      # a refusal; the exception of a query is an outcome. Another node may do better

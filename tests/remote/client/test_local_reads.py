@@ -21,6 +21,7 @@ import pytest
 import local_words
 import paxos
 from local_words import TENANT, Missing, Word, Words
+from paxos.machine.calls import WITHHELD_MARK
 from paxos.recipes import Counter, Dict
 from paxos.remote.client import local_reads
 from ports import free_port
@@ -130,6 +131,20 @@ def without_node(group: paxos.SyncGroup, read: Callable[[], object]) -> None:
     wait_until(is_spared, "the read is local")
 
 
+def begun_scan(scene: Scene, last: Word) -> tuple[Iterator[paxos.Row], list[Word]]:
+    """Returns a local scan after its first row, and the values that must follow."""
+    rows = {f"{number:04}": Word(number) for number in range(1500)} | {"last": last}
+    scene.other.execute(Words.change(rows, clears=True), timeout=DEADLINE)
+    scans: list[Iterator[paxos.Row]] = []
+
+    def begin() -> None:
+        scans[:] = [scene.group.tables(Words, timeout=DEADLINE).scan("words")]
+        next(scans[0])
+
+    without_node(scene.group, begin)
+    return scans[0], [*rows.values()][1:]
+
+
 def test_answers_are_those_of_the_node(scene: Scene) -> None:
     dice, local = random.Random(1), 0
 
@@ -202,6 +217,31 @@ def test_a_scan_shows_one_version(scene: Scene) -> None:
 
     without_node(scene.group, scan)
     wait_until(lambda: is_local(scene.group), "the scan has given back its reader")
+
+
+@pytest.mark.parametrize("text", ["x" * (5 << 20), WITHHELD_MARK.decode()], ids=["huge", "marked"])
+def test_a_scan_keeps_a_page_that_another_read_would_leave_to_the_node(scene: Scene, text: str) -> None:
+    found, rest = begun_scan(scene, Word(0, text))
+    scene.other.execute(Words.change({}, clears=True), timeout=DEADLINE)
+    assert [row.value for row in found] == rest
+
+
+def test_a_scan_outlasts_the_idle_time_of_its_group(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+    found, rest = begun_scan(scene, Word(0))
+    scene.other.execute(Words.change({}, clears=True), timeout=DEADLINE)
+    monkeypatch.setattr(local_reads, "IDLE_SECONDS", 0)
+    wait_until(lambda: not scene.client._thread.link.local_reads.groups, "the client has let go of the group")
+    assert [row.value for row in found] == rest
+
+
+def test_a_forked_child_goes_on_with_a_scan_at_the_node(scene: Scene) -> None:
+    def child() -> None:
+        mapped(scene.group)
+        assert [row.value for row in found] == rest
+
+    found, rest = begun_scan(scene, Word(0))
+    in_child(child)
+    assert [row.value for row in found] == rest
 
 
 @pytest.mark.parametrize("consistency", ["linearizable", "lease"])
