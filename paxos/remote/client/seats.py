@@ -43,15 +43,16 @@ def attach(
     if not is_near(address, offer):
         raise NotAvailable(f"the node at {address} shares no rows with this process")
     endpoint, descriptors = parse_endpoint(address), list[int]()
+    name, _, key = (endpoint, "", "") if isinstance(endpoint, str) else f"\0{offer}".rpartition(" ")
     with ExitStack() as undo, ExitStack() as files:
         sock = undo.enter_context(socket.socket(socket.AF_UNIX))
         sock.settimeout(timeout)
-        sock.connect(endpoint if isinstance(endpoint, str) else f"\0{offer}")
+        sock.connect(name)
         context = None if isinstance(endpoint, str) else credentials.context()
         # The node leaves TLS after SEAT. The first exchange has then taken all that TLS itself sends.
         with context.wrap_socket(sock.dup(), server_hostname=endpoint[0]) if context else sock.dup() as wire:
             words = [each.encode() if isinstance(each, str) else each for each in credentials.args()]
-            wire.sendall(encode([b"AUTH", *words] if words else [b"PING"]))
+            wire.sendall(key.encode() + encode([b"AUTH", *words] if words else [b"PING"]))
             with wire.makefile("rb") as lines:
                 lines.readline(4096)  # after a failure, the node refuses the seat
             wire.sendall(encode([b"SEAT", group.encode(), b"%d" % group_id]))

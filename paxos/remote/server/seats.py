@@ -75,8 +75,8 @@ class Seats:
         self._groups: dict[int, SharedRows] = {}  # those for which a worker has asked
         self._arenas: WeakSet[Arena] = WeakSet()
         self._process, self._steps = ProcessBound(), 0
-        #: The name of the abstract socket for workers that have reached this node by TCP.
-        self.offer = f"paxos {network_name()} {os.urandom(8).hex()}"
+        #: For workers that have reached this node by TCP, ``bind_beside`` makes this the name of a socket, and its key.
+        self.offer, self.key = "paxos at its socket", os.urandom(16).hex().encode()
         self._offered: socket.socket | None = None
         read_sources()
         runtime.call_after_turns(self._publish)
@@ -86,7 +86,9 @@ class Seats:
         """Returns the socket of ``offer``, if ``serve`` cannot pass descriptors. The caller listens there, and closes it."""
         if serve.family != socket.AF_UNIX:
             try:
-                self._offered = socket.create_server(f"\0{self.offer}", family=socket.AF_UNIX)
+                name = f"paxos {network_name()} {os.urandom(8).hex()}"
+                self._offered = socket.create_server(f"\0{name}", family=socket.AF_UNIX)
+                self.offer = f"{name} {self.key.decode()}"
             except OSError as error:  # a sandbox may forbid it
                 logger.warning("this node runs all queries itself, because it cannot open a Unix socket: %s", error)
                 self.offer = ""

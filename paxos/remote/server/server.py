@@ -30,6 +30,7 @@ replies that are only a number. An interactive client may also send ``AUTH``, ``
 import asyncio
 from collections.abc import Sequence
 from functools import partial
+from hmac import compare_digest
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -99,7 +100,8 @@ class Server(PortClients["_Connection"]):
             gate = self._endpoints[0].gate  # that of `serve`
             self.seats = Seats(self.runtime, gate)
             if (sock := self.seats.bind_beside(self._endpoints[0].socket)) is not None:
-                self.listeners.append(Listener(sock, partial(self.new_connection, gate), self._full, self.warn))
+                make = partial(_Connection, self, gate, self.seats.key)
+                self.listeners.append(Listener(sock, make, self._full, self.warn))
 
     def new_connection(self, gate: Gate) -> _Connection:
         """Returns the protocol for a new client. The simulator calls this without a socket."""
@@ -153,14 +155,17 @@ class Server(PortClients["_Connection"]):
 
 
 class _Connection(Dispatcher, PortConnection, asyncio.BufferedProtocol):
-    """The connection to one client."""
+    """The connection to one client.
 
-    def __init__(self, server: Server, gate: Gate) -> None:
+    No firewall guards an abstract socket. So a client there must begin with the ``key`` that it has got at the port.
+    """
+
+    def __init__(self, server: Server, gate: Gate, key: bytes = b"") -> None:
         Dispatcher.__init__(self, server, CALLS)
         PortConnection.__init__(self, server, gate, MAX_VALUE_BYTES)
         self.backup = BackupSender(server.calls.open_backup)
         self.signs = LifeSigns(server.loop, server.runtime, self._send_life_sign)
-        self.user = gate.first_user()
+        self.user, self._key = NOBODY if key else gate.first_user(), key
         self._digest = b""  # the hash of the password with which the client has authenticated
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -189,6 +194,11 @@ class _Connection(Dispatcher, PortConnection, asyncio.BufferedProtocol):
         self.server.loop.call_soon(self.outbox.flush)  # not directly: the transport is still in its write callback
 
     def _receive(self, data: bytes) -> None:
+        if (key := self._key) and data:
+            if not compare_digest(data[: len(key)], key):
+                self._reject("this socket is only for the clients of serve= that map rows")
+                return
+            self.user, self._key, data = self.gate.first_user(), b"", data[len(key) :]
         self._reader.feed(data)
         self._take_commands()
         if self._tunnel is not None and self._tunnel.ended:

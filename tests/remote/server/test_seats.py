@@ -156,6 +156,7 @@ async def test_a_seat_follows_the_writes_of_its_group(tmp_path: Path) -> None:
 async def test_a_seat_needs_only_the_socket_of_its_node(tmp_path: Path) -> None:
     async with served(tmp_path, f"unix:{tmp_path}/s") as at:
         assert at.offer not in Path("/proc/net/unix").read_text()  # that socket would pass by the mode of the file
+        assert not is_near("127.0.0.1:7201", at.offer)  # behind a tunnel: any process could have that socket
         at.offer = "paxos in another network namespace"
         seat = await at.seat("default")
         await until(lambda: shows(seat, 3, "first"), "the first version")
@@ -172,6 +173,21 @@ async def test_a_port_with_tls_gives_seats_to_its_users_on_this_machine(tmp_path
         with pytest.raises((paxos.PaxosError, OSError)):
             await at.seat()
         assert not is_near(at.address, "paxos on another machine")
+
+
+@story
+async def test_the_abstract_socket_is_no_way_around_the_port(tmp_path: Path) -> None:
+    """A firewall may guard the port, but each process sees the name of the socket."""
+    async with served(tmp_path) as at:
+        (name,) = [name for line in Path("/proc/net/unix").read_text().splitlines()
+                   if (name := line.partition(" @")[2]) and at.offer.startswith(name)]  # fmt: skip
+        reader, writer = await asyncio.open_unix_connection(f"\0{name}")
+        writer.write(b"*2\r\n$4\r\nAUTH\r\n$2\r\npw\r\n")
+        assert (await reader.readline()).startswith(b"-")
+        assert await reader.read() == b""
+        writer.close()
+        await writer.wait_closed()
+        await at.seat()
 
 
 @story
