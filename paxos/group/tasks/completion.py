@@ -66,15 +66,7 @@ class _Nobody:
         """Does nothing."""
 
 
-class _Ended(_Nobody):
-    """Stands for a call that has ended."""
-
-    def done(self) -> bool:
-        return True
-
-
 NOBODY: Final = _Nobody()
-ENDED: Final = _Ended()
 
 
 class Uncancellable:

@@ -64,10 +64,6 @@ class Limits(msgspec.Struct, frozen=True, gc=False):
     refused: bool
     """Whether the node has refused the batch of this reply, because of bad values."""
 
-    @classmethod
-    def of(cls, data: bytes) -> Limits:
-        return cls(*LIMITS.unpack(data))
-
 
 def encode(reply: object) -> bytes:
     """Returns the bytes of a reply. Raises Applied if the object cannot be encoded as a reply."""
