@@ -22,6 +22,7 @@ import msgspec
 
 from paxos.errors import AccessDenied, PaxosError
 from paxos.group.tasks.completion import NOBODY
+from paxos.group.tasks.loop_thread import on_daemon_thread
 from paxos.logger import logger
 from paxos.machine.calls import calls_of
 from paxos.remote.client._local_reads import LocalReadPath, ReaderUse
@@ -78,9 +79,8 @@ class MappedGroup:
     """The readers of one name. They all show the group ``id`` of the cluster ``moves``."""
 
     name: str
-    readers: list[LocalReader] = field(
-        default_factory=list
-    )  # replaced, and never changed, because other threads read it
+    #: Replaced, and never changed, because other threads read it.
+    readers: list[LocalReader] = field(default_factory=list)
     id: int = 0
     moves: int = 0
     fresh_at: float = -math.inf  # the client has seen all that was chosen before this time
@@ -184,15 +184,8 @@ class LocalReads(LocalReadPath):
         return offers.get(address, "")
 
     async def _attached(self, address: str, offer: str, name: str) -> _Attached:
-        def run() -> None:
-            try:
-                attaching.set_result(attach(address, offer, self.link.dialer.credentials, name, 0, _ASK_SECONDS))
-            except Exception as error:
-                attaching.set_exception(error)
-
-        attaching = Future[_Attached]()
-        attaching.set_running_or_notify_cancel()
-        threading.Thread(target=run, name="paxos-attach", daemon=True).start()
+        credentials = self.link.dialer.credentials
+        attaching = on_daemon_thread("paxos-attach", lambda: attach(address, offer, credentials, name, 0, _ASK_SECONDS))
         try:
             return await asyncio.wrap_future(attaching)
         except asyncio.CancelledError:  # the link has ended
