@@ -150,9 +150,7 @@ class Admin(_Admin):
         """
         if type(shared) is not bool:
             raise ConfigError(f"shared={shared!r}: give True or False")
-        await self._ask(
-            self._group.rpcs.share_lease if shared else self._group.rpcs.set_lease, timeout, seconds=seconds
-        )
+        await self._ask(self._group.rpcs.set_lease, timeout, seconds=seconds, shared=shared)
 
     async def set_key_limit(self, keys: int, *, timeout: float = 5.0) -> None:
         """Sets how many keys of :meth:`Group.execute` this group keeps at most, on all nodes. The setting survives restarts.

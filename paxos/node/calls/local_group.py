@@ -339,20 +339,18 @@ class LocalGroup:
         self._call(done, timeout, begin)
         self._end_after(done, timeout, lambda: not_taken_over(node_id, timeout))
 
-    def set_lease(self, done: Completion, timeout: float, *, seconds: float) -> None:
-        nanoseconds(timeout)  # a wrong timeout must fail before the length is proposed
-        self._call(done, timeout, lambda group, done, _: set_lease(group, seconds, done))
-        self._end_after(done, timeout, lambda: lease_not_chosen(timeout))
-
-    def share_lease(self, done: Completion, timeout: float, *, seconds: float) -> None:
-        async def propose(group: GroupRuntime) -> None:
+    def set_lease(self, done: Completion, timeout: float, *, seconds: float, shared: bool) -> None:
+        async def share(group: GroupRuntime) -> None:
             await self._runtime.cluster.versions.allow_shared_leases(deadline)
             set_lease(group, seconds, chosen := tasks.future(), shared=True)
             await chosen
 
         tasks = self._runtime.tasks
-        deadline = tasks.now() + nanoseconds(timeout)
-        self._call(done, timeout, lambda group, done, _: tasks.start(propose(group), done))
+        deadline = tasks.now() + nanoseconds(timeout)  # a wrong timeout must fail before the length is proposed
+        if shared:
+            self._call(done, timeout, lambda group, done, _: tasks.start(share(group), done))
+        else:
+            self._call(done, timeout, lambda group, done, _: set_lease(group, seconds, done))
         self._end_after(done, timeout, lambda: lease_not_chosen(timeout))
 
     def set_event_limit(self, done: Completion, timeout: float, *, size: int) -> None:

@@ -166,8 +166,7 @@ RPCS: Final[dict[str, Rpc]] = {
     "SKIP": Rpc("skip", b"PAXOS.SKIP", _KNOWN, RpcEffect.NODE, {"instance": int, "index": int, "checksum": str}),
     "TRANSFER": Rpc("transfer", b"PAXOS.TRANSFER", _GROUP, RpcEffect.NODE, {"node_id": int}, Leader),
     "TRANSFERALL": Rpc("transfer_all", b"PAXOS.TRANSFER", _NODE, RpcEffect.NODE, {"node_id": int}),
-    "SETLEASE": Rpc("set_lease", b"PAXOS.LEASE", _GROUP, RpcEffect.NODE, {"seconds": float}),
-    "SHARELEASE": Rpc("share_lease", b"PAXOS.LEASE", _GROUP, RpcEffect.NODE, {"seconds": float}),
+    "SETLEASE": Rpc("set_lease", b"PAXOS.LEASE", _GROUP, RpcEffect.NODE, {"seconds": float, "shared": bool}),
     # for the command line
     "OVERVIEW": Rpc("overview", STATUS, _NODE, RpcEffect.NONE, {"every_group": bool}, dict[str, Any]),
     "NEXTFAILURE": Rpc(
