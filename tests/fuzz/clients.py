@@ -23,8 +23,9 @@ from fuzz.app import CUT, Box
 from fuzz.connections import DEADLINE_SECONDS, Tracebacks
 from paxos.errors import NotHere
 from paxos.group.events.cursors import cursor_text, origin_of
+from paxos.remote.rpc._packing import packed_limits
 from paxos.remote.rpc.events import FeedUpdate, Update
-from paxos.remote.rpc.replies import LIMITS, encode
+from paxos.remote.rpc.replies import encode
 from paxos.remote.rpc.rpcs import Place
 
 #: In a reply, this stands for the number of the request.
@@ -38,7 +39,7 @@ ONE = b"\1"  # the typed result 1
 
 
 def limits(size: int = 1 << 17, values: int = 1024, refused: bool = False) -> bytes:
-    return LIMITS.pack(10**12, 10**15, size, values, values, refused)
+    return packed_limits(10**12, 10**15, size, values, values, refused)
 
 
 def reply(answer: bytes) -> bytes:

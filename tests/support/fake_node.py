@@ -9,7 +9,8 @@ import hiredis
 
 from nodes import until
 from paxos.group.tasks.verdict import verdict_of
-from paxos.remote.rpc.replies import LIMITS, encode
+from paxos.remote.rpc._packing import packed_limits
+from paxos.remote.rpc.replies import encode
 
 Answer = Callable[[list[bytes]], bytes | Exception | None]
 
@@ -74,7 +75,7 @@ def hang_up(words: list[bytes]) -> bytes:
 
 def told(*outcomes: object, now: int = 10**12, key_expiry: int = 10**15, refused: bool = False) -> bytes:
     """Returns the reply to LIMITS, or to a write with these outcomes."""
-    return encode([LIMITS.pack(now, key_expiry, 1 << 17, 1024, 1024, refused), *outcomes])
+    return encode([packed_limits(now, key_expiry, 1 << 17, 1024, 1024, refused), *outcomes])
 
 
 def done(words: list[bytes]) -> bytes:

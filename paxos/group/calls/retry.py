@@ -173,7 +173,9 @@ class RetriedWrite(ABC):
 
     def of_left[T](self, items: list[T]) -> list[T]:
         """Selects the calls that are left from a list with an item for each call."""
-        return items if len(self.left) == len(self.calls.values) else [items[at] for at in self.left]
+        if len(left := self.left) == len(self.calls.values):
+            return items
+        return items[left.start : left.stop] if type(left) is range else [items[at] for at in left]
 
     @property
     def completions(self) -> list[Completion]:

@@ -24,7 +24,7 @@ cdef extern from "Python.h":
     void Py_SET_TYPE(PyObject *, PyTypeObject *)
     int PyIter_Send(object coroutine, object value, PyObject **result) except -1    # 0: it has returned; 1: it waits
 
-cdef object Future = asyncio.Future
+cdef object Future = asyncio.Future, running_loop = asyncio._get_running_loop, READ_IS_LATE = NotAvailable
 cdef object blocks = ContextVar("paxos-request", default=None)
 BLOCK = blocks
 
@@ -139,7 +139,7 @@ cdef class FutureMaker(ProcessBound):
     def __call__(self, timeout, late=None, /):
         self.check(timeout)
         done = self.loop.create_future() if self.keywords is None else PyObject_Call(Future, (), self.keywords)
-        return done if late is NotAvailable else of_write(done)
+        return done if late is READ_IS_LATE else of_write(done)
 
     def for_task(self, timeout, /):
         self.check(timeout)
@@ -165,7 +165,7 @@ cpdef of_write(done):
 
 
 cpdef bint is_foreign(loop) except -1:
-    running = asyncio._get_running_loop()
+    running = running_loop()
     return running is not loop and (running is not None or loop.is_running() or loop.is_closed())
 
 

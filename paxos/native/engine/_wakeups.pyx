@@ -12,12 +12,17 @@ Tasks could wake a turn earlier, inside the callback that has read their results
 SystemExit that passes a protocol, and a nested event loop cannot enter that callback again.
 """
 cimport cython
+from cpython.exc cimport PyErr_SetObject
 from cpython.object cimport PyObject
-from cpython.ref cimport Py_INCREF
+from cpython.ref cimport Py_DECREF, Py_INCREF
 
 import asyncio
 from concurrent.futures import InvalidStateError
 from types import SimpleNamespace
+
+cdef extern from "Python.h":
+    "#define paxos_set_next(type, function) (((PyTypeObject *)(type))->tp_iternext = (iternextfunc)(function))"
+    void set_next "paxos_set_next"(object cls, void *function)
 
 cdef extern from "Python.h":
     "#define paxos_set_send(type, function) (((PyTypeObject *)(type))->tp_as_async->am_send = (sendfunc)(function))"
@@ -122,7 +127,8 @@ cdef class TaskFuture:
         callback, self.callback = self.callback, None
         self.state, self.outcome = state, outcome
         if callback is not None:
-            self.loop.call_soon(callback, self, context=self.context)
+            has_succeeded = state == RETURNED and self.others is None and self.context is not None
+            self.loop.call_soon(callback, SUCCEEDED if has_succeeded else self, context=self.context)
         if self.others is not None:
             for callback, context in self.others:
                 self.loop.call_soon(callback, self, context=context)
@@ -142,7 +148,19 @@ cdef int _send(TaskFuture future, PyObject *ignored, PyObject **out) except -1:
     return PYGEN_NEXT if future.state == PENDING else PYGEN_RETURN
 
 
+cdef PyObject *_next(TaskFuture future) except? NULL:
+    """Like `__next__`, but its StopIteration gets no traceback, which would double the cost."""
+    cdef PyObject *given
+    if _send(future, NULL, &given) == PYGEN_NEXT:
+        return given
+    result = <object>given
+    Py_DECREF(result)
+    PyErr_SetObject(StopIteration, StopIteration(result))
+    return NULL
+
+
 set_send(TaskFuture, <void *>_send)
+set_next(TaskFuture, <void *>_next)
 
 
 cdef TaskFuture new_task_future(object loop):

@@ -4,19 +4,20 @@ Times are seconds on the clock of the link's loop. ``moves`` is the cluster of a
 clusters. It is None until the write has its first expiry.
 """
 
+import asyncio
 from collections.abc import Callable
 from typing import Any, Final
 
 from typing_extensions import disjoint_base
 
 from paxos.errors import OutcomeUnknown
-from paxos.group.calls._caller import Ticket
+from paxos.group.calls._caller import Numbers, Ticket
 from paxos.group.tasks.completion import Completion
 from paxos.remote.client._collector import CallList
 from paxos.remote.client._session import Call
-from paxos.remote.client.handles import Arg, ReportedLimits, TargetGroup
+from paxos.remote.client.handles import Arg, TargetGroup
 from paxos.remote.client.link import ClientLink
-from paxos.remote.rpc.replies import Limits
+from paxos.remote.rpc._packing import Limits
 
 __test__: dict[str, str]
 
@@ -24,21 +25,19 @@ __test__: dict[str, str]
 FIRST_ATTEMPT_SECONDS: Final[float]
 
 def bad_reply(why: str) -> OutcomeUnknown: ...
-def usable_limits(
-    link: ClientLink, group: TargetGroup, has_keys: bool, moves: int | None, now: float
-) -> ReportedLimits | None:
-    """Returns the cached limits if the client is connected to their cluster. Keys need them younger than half a lifetime."""
+def usable_limits(link: ClientLink, group: TargetGroup, has_keys: bool, moves: int | None, now: float) -> Limits | None:
+    """Returns the cached limits if the client is still in their cluster. Keys need them younger than half a lifetime."""
 
-def note_limits(link: ClientLink, group: TargetGroup, reply: object, begun: float, moves: int | None) -> ReportedLimits:
+def note_limits(link: ClientLink, group: TargetGroup, reply: object, begun: float, moves: int | None) -> Limits:
     """Caches the limits at the head of a reply in ``group``, and returns them. Raises OutcomeUnknown at bad bytes."""
 
-def expiry_for(reported: ReportedLimits, has_keys: bool, until: float, now: float) -> int:
+def expiry_for(limits: Limits, has_keys: bool, until: float, now: float) -> int:
     """Returns a time a little after the deadline ``until``, on the group's clock."""
 
 def batch_limits(limits: Limits, has_keys: bool, waiting: int) -> tuple[int, int]:
     """Returns the most bytes and values of one batch, if so many calls are ``waiting``."""
 
-def open_ticket(link: ClientLink, has_keys: bool) -> Ticket: ...
+def open_ticket(numbers: Numbers, loop: asyncio.AbstractEventLoop, has_keys: bool, now: float) -> Ticket: ...
 def batch_call(
     completion: Completion, group: TargetGroup, args: tuple[Arg, ...], ticket: Ticket | None, keys: list[bytes] | None,
     values: list[bytes], expiry: int, moves: int | None, timeout: float, left: float, least: float, is_mixed: bool,
@@ -68,13 +67,13 @@ class FirstWrite:
 
     def __init__(
         self, link: ClientLink, completion: Completion, group: TargetGroup, value: bytes, key: bytes | None,
-        form: Callable[[Any], object] | None, owner: type | None, timeout: float, machine: Arg, moves: int | None = None,
+        form: Callable[[Any], object] | None, owner: type | None, timeout: float, machine: Arg,
     ) -> None: ...  # fmt: skip
-    def call(self, completion: Completion) -> Call | None:
+    def call(self) -> Call | None:
         """Returns the call of the attempt, on any thread. None: the batch needs more than the usual work."""
 
     def send(self) -> None:
-        """Gives the batch to the link, at once after its first call has begun."""
+        """Sends the batch, at once after its first call has begun. Without a connection, ``start`` takes over."""
 
     def send_collected(self) -> None:
         """Like ``send``, at a later time."""

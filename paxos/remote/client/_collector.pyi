@@ -8,6 +8,7 @@ from typing_extensions import disjoint_base
 
 from paxos.group.tasks._forks import ProcessBound
 from paxos.group.tasks.completion import Completion
+from paxos.remote.client._session import Call
 
 __test__: dict[str, str]
 
@@ -38,7 +39,7 @@ class CallList:
         """Returns whether the calls fit into a batch of ``count`` values and ``size`` bytes."""
 
     def done(self) -> bool: ...
-    def set_result(self, results: list[object], /) -> None: ...
+    def set_result(self, results: list[object]) -> None: ...
     def set_results_at(self, indexes: Sequence[int], results: list[object], /) -> None: ...
     def set_exception(self, error: BaseException, /) -> None: ...
     def set_raised(self, error: BaseException, /) -> None: ...
@@ -65,13 +66,24 @@ class RequestCollector(ProcessBound):
     def collect(self, kind: object, calls: Completion, send: Callable[[], object]) -> None:
         """Keeps ``calls`` open until the next iteration of the event loop, and then calls ``send``."""
 
-    def note_lone_answer(self, number: int) -> None:
-        """Call this when a request with a single call has its result."""
-
     def expects_lone_call(self) -> bool:
         """Whether the last few calls have come one after the other. The next one then does not wait for others."""
 
     def send_all(self) -> None: ...
+
+@final
+class LoneRead:
+    """A typed read that shares its request with no other, and the completion of its call. The link itself repeats that call."""
+
+    def __init__(
+        self, link: object, completion: Completion, group: Any, query: bytes, form: Callable[[Any], object], owner: type,
+        consistency: str, staleness: float | str, timeout: float, machine: int | str,
+    ) -> None: ...  # fmt: skip
+    def call(self) -> Call: ...
+    def done(self) -> bool: ...
+    def set_result(self, answer: object, /) -> None: ...
+    def set_exception(self, error: BaseException, /) -> None: ...
+    def set_raised(self, error: BaseException, /) -> None: ...
 
 def collecting_writes(new_write: Callable[..., Any]) -> Callable[..., None]:
     """Returns ``execute(link, completion, group, value, key, form, owner, timeout, machine)``, which begins a call.
@@ -79,9 +91,8 @@ def collecting_writes(new_write: Callable[..., Any]) -> Callable[..., None]:
     If the call goes alone or fits no open request, ``new_write`` gets these arguments; see ``FirstWrite`` in ``_attempts.pyi``.
     """
 
-def collecting_reads(new_request: _NewRequest, new_lone: Callable[..., Any]) -> Callable[..., None]:
+def collecting_reads(new_request: _NewRequest) -> Callable[..., None]:
     """Returns ``read(link, completion, group, query, form, owner, consistency, staleness, timeout, machine)``.
 
     It calls ``new_request(link, group, owner, machine, consistency, staleness)`` if the read fits no open request.
-    ``new_lone`` gets the arguments of a read that goes alone.
     """

@@ -11,26 +11,42 @@ from paxos.group.tasks._forks cimport ProcessBound
 
 import asyncio
 
-from paxos.group.tasks._pending import is_foreign
-from paxos.group.tasks._pending import SEEN
+from paxos.group.tasks._pending import SEEN, is_foreign
 from paxos.group.tasks.completion import complete_raised, complete_with, copied, nanoseconds
+from paxos.remote.client._session import Call
+from paxos.remote.client.failures import Kind, Way, read_way
+from paxos.typed.codec.classes import type_name
 
 cdef object running_loop = asyncio._get_running_loop       # None outside a loop, and in a forked child
 # After so many lone calls in a row, the next one does not wait for others. A wrong guess splits a request, and costs a write set.
 cdef Py_ssize_t LONE_CALLS = 4
+cdef double MOST_SECONDS = nanoseconds(float("inf")) / 1e9
+cdef object QUERY = Kind.QUERY, LEADER = Way.LEADER
+
+
+cdef double seconds_of(timeout) except? -1:
+    """Like `nanoseconds`, with its errors and its bounds, but in seconds."""
+    if type(timeout) is float and 0 <= <double>timeout <= MOST_SECONDS:
+        return timeout
+    return nanoseconds(timeout) / 1e9
 
 
 cdef class CallList:
     """See the stub _collector.pyi."""
 
     def __init__(self, group, name):
-        self.group, self.name, self.untils = group, name, {}
+        self.group, self.name = group, name
         self.completions, self.deadlines, self.forms, self.handles, self.keys, self.values = [], [], [], [], [], []
 
     cdef int add(self, completion, handle, value, key, form, timeout, until) except -1:
         cdef Py_ssize_t count = len(self.values)
         try:
-            self.deadlines.append(self.untils.setdefault(timeout, until))
+            if not count:
+                self.timeout = timeout
+            elif timeout != self.timeout:
+                self.untils = self.untils or {}
+                self.untils[timeout] = until
+            self.deadlines.append(until)
             self.completions.append(completion)
             self.forms.append(form)
             if self.name:
@@ -61,7 +77,7 @@ cdef class CallList:
                 return False
         return True
 
-    def set_result(self, list results not None, /):
+    cpdef set_result(self, list results):
         if self.handles:
             self.group.pass_on(self.handles)
         if self.collector is not None and len(results) == 1:
@@ -69,7 +85,9 @@ cdef class CallList:
         deliver(self.completions, self.forms, results, None)
 
     def set_results_at(self, indexes, results, /):
-        self.part(indexes).set_result(results)
+        if self.handles:
+            self.group.pass_on([self.handles[at] for at in indexes])
+        deliver([self.completions[at] for at in indexes], [self.forms[at] for at in indexes], results, None)
 
     def set_exception(self, error, /):
         for completion in self.completions:
@@ -131,7 +149,7 @@ cdef class RequestCollector(ProcessBound):
         self.requests += 1
         return self.requests
 
-    cpdef note_lone_answer(self, Py_ssize_t number):
+    cdef note_lone_answer(self, Py_ssize_t number):
         self.was_alone |= number == self.requests
 
     cdef int collect_calls(self, kind, CallList calls, send) except -1:
@@ -149,8 +167,46 @@ cdef class RequestCollector(ProcessBound):
                 complete_with(calls, error)
 
     cdef until(self, CallList calls, timeout):
-        until = None if calls is None else calls.untils.get(timeout)
-        return self.loop.time() + nanoseconds(timeout) / 1e9 if until is None else until
+        if calls is not None and calls.deadlines and timeout == calls.timeout:
+            return calls.deadlines[0]
+        until = None if calls is None or calls.untils is None else calls.untils.get(timeout)
+        return self.loop.time() + seconds_of(timeout) if until is None else until
+
+
+@cython.final
+cdef class LoneRead:
+    """See the stub _collector.pyi."""
+
+    cdef object completion, form, link, group, timeout
+    cdef RequestCollector collector
+    cdef Py_ssize_t number
+    cdef tuple args
+
+    def __init__(self, link, completion, group, query, form, owner, consistency, staleness, timeout, machine):
+        self.link, self.completion, self.group, self.form, self.timeout = link, completion, group, form, timeout
+        self.args = machine, type_name(owner), consistency, staleness, 1, query
+
+    cpdef call(self):
+        way = read_way(self.args[2]) if self.args[2] == "stale" else LEADER
+        return Call(self, self.group, "READ", self.timeout, self.args, QUERY, None, 0, way, False, (self.form,))
+
+    cdef send(self, RequestCollector collector):
+        self.collector, self.number, self.timeout = collector, collector.new_number(), max(seconds_of(self.timeout), 0)
+        self.link.begin(self.call())
+
+    def done(self):
+        return self.completion.done()
+
+    def set_result(self, answer, /):
+        if self.collector is not None:
+            self.collector.note_lone_answer(self.number)
+        deliver([self.completion], [self.form], [answer], None)
+
+    def set_exception(self, error, /):
+        complete_with(self.completion, error)
+
+    def set_raised(self, error, /):
+        complete_raised(self.completion, error)
 
 
 cdef bint _goes_alone(RequestCollector collector, completion, group) except -1:
@@ -178,12 +234,11 @@ def collecting_writes(new_write):
     return execute
 
 
-def collecting_reads(new_request, new_lone):
+def collecting_reads(new_request):
     def read(link, completion, group, query, form, owner, consistency, staleness, timeout, machine):
         cdef RequestCollector collector = link.collector
         if _goes_alone(collector, completion, group):
-            lone = new_lone(link, completion, group, query, form, owner, consistency, staleness, timeout, machine)
-            lone.send(collector, collector.new_number())
+            LoneRead(link, completion, group, query, form, owner, consistency, staleness, timeout, machine).send(collector)
             return
         kind = group.name, group.id, group.moves, owner, machine, consistency is SEEN or consistency, staleness
         cdef CallList calls = collector.open.get(kind)

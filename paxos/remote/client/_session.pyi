@@ -43,6 +43,7 @@ class Call:
     at_leader: Final[bool]  # whether the call goes to the leader, and not to the own node
     until: Final[float]  # the deadline, after `start`
     tries: Final[int]
+    made_at: float  # if not 0, the next `send` follows at once, and takes it for the present time
     refused: Final[bool]
 
     def __init__(

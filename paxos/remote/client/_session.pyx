@@ -7,6 +7,8 @@ asyncio, and :mod:`paxos.remote.client.direct` with a blocking socket. :mod:`pax
 cimport cython
 from libc.math cimport INFINITY
 from paxos.group.tasks._forks cimport ProcessBound
+from paxos.native.engine._wakeups cimport complete
+from paxos.remote.rpc._packing cimport header_text, packed, packed_list
 
 from collections import deque
 
@@ -14,12 +16,11 @@ import hiredis
 
 from paxos.errors import AccessDenied, Applied, NotAvailable, OutcomeUnknown, Overloaded, PaxosError, VersionRefused
 from paxos.group.calls.deadlines import not_run_in_time
-from paxos.group.tasks.completion import complete, complete_raised, complete_with, nanoseconds
+from paxos.group.tasks.completion import complete_raised, complete_with, nanoseconds
 from paxos.group.tasks.verdict import Verdict, judged
 from paxos.machine.calls import WITHHELD_MARK
 from paxos.remote.client import failures
 from paxos.remote.client.failures import Failure, Kind, Way, failure_of
-from paxos.remote.rpc._packing import header_text, packed
 from paxos.remote.rpc.cluster_identity import Identity, no_node
 from paxos.remote.rpc.replies import Raised, decode_error, encode
 from paxos.remote.rpc.tls_contexts import NEEDS_TLS
@@ -48,6 +49,7 @@ cdef class Call:
     cdef readonly double timeout, extension, hold, until
     cdef readonly bint changes, begun, at_leader, refused
     cdef readonly int tries
+    cdef public double made_at
     cdef object number                  # on `session`
     cdef ClientSession withdrawn_on     # whose node knows that the callers have cancelled
     cdef Py_ssize_t window_bytes        # what the call takes of WRITE_WINDOW_BYTES while it is in flight
@@ -172,8 +174,8 @@ cdef class ClientSession(ProcessBound):
     # -- requests
 
     cpdef send(self, Call call):
-        cdef double now = self.clock()
-        group, route, after = call.group, call.route, None
+        cdef double now = call.made_at or <double>self.clock()
+        group, route, after, call.made_at = call.group, call.route, None, 0
         call.start(now)
         if not self.open:
             return call.end(NotAvailable("the connection to the node has ended"))
@@ -192,7 +194,7 @@ cdef class ClientSession(ProcessBound):
         self.number += 1
         number = self.number
         try:
-            data = packed((b"CALL", number, group.name, call.name, header, *call.arguments))
+            data = packed_list([b"CALL", number, group.name, call.name, header, *call.arguments])
         except TypeError as error:
             return call.end(TypeError(f"an argument has a wrong type: {error}"))
         if call.changes and len(data) > LARGE_WRITE_BYTES:
@@ -271,11 +273,9 @@ cdef class ClientSession(ProcessBound):
                     self.progress_at = now
                 elif reply in self.calls:       # this write has stalled
                     (<Call>self.calls[reply]).extension = 0
-            elif isinstance(reply, (AccessDenied, NotAvailable, Overloaded)):   # the node refuses the connection
-                self.end(str(reply))
             elif type(reply) is not list or not _has_header(reply):
-                self.end(NO_TLS if isinstance(reply, PaxosError) and str(reply) == NEEDS_TLS else no_node(reply))
-            elif (call := self.calls.get(reply[0])) is not None:
+                self.end(_end_reason(reply))
+            elif (call := self.calls.get((<list>reply)[0])) is not None:
                 self.receive_answer(call, reply, now)
             elif reply[0] == PROBE_ID:
                 self.busy_since, self.probed_at = now, INFINITY
@@ -288,6 +288,8 @@ cdef class ClientSession(ProcessBound):
                     self.on_identity(Identity.of(reply[1]))
                 except PaxosError as error:
                     self.end(str(error))
+            if not self.parser.has_data():
+                break
         if self.queued:
             self.send_queued(now)
         if self.retired and not self.calls:
@@ -295,7 +297,7 @@ cdef class ClientSession(ProcessBound):
 
     cdef receive_answer(self, Call call, list reply, double now):
         answer, route = reply[1], call.route
-        self.take(call)
+        ClientSession.take(self, call)
         if len(reply) > 3 and not call.group.id and call.group.name:
             call.group.id = reply[3]
         if len(reply) > 4 and route is not None:
@@ -414,6 +416,12 @@ cdef class ClientSession(ProcessBound):
         self.retire()
         for call in list(self.calls.values()):
             self.fail(call, Failure.BROKEN, self.end_reason or why)
+
+
+cdef str _end_reason(reply):
+    if isinstance(reply, (AccessDenied, NotAvailable, Overloaded)):     # the node refuses the connection
+        return str(reply)
+    return NO_TLS if isinstance(reply, PaxosError) and str(reply) == NEEDS_TLS else no_node(reply)
 
 
 cdef bint _has_header(list reply) except -1:

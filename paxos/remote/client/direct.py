@@ -25,7 +25,7 @@ from weakref import WeakValueDictionary
 from paxos.errors import PaxosError
 from paxos.group.tasks.completion import NOBODY
 from paxos.logger import logger
-from paxos.remote.client._lone_calls import LoneRead
+from paxos.remote.client._collector import LoneRead
 from paxos.remote.client._session import Call, ClientSession
 from paxos.remote.client.connection import KEEPALIVE, TICK_SECONDS, NodeConnection, authenticate
 from paxos.remote.client.failures import Failure, Kind
@@ -173,7 +173,7 @@ class Direct:
         if monotonic() < self._shared_until:
             return False
         write = LoneWrite(self._link, done, *arguments)
-        if (call := write.call(write)) is None:
+        if (call := write.call()) is None:
             return False
         try:
             if (line := self._claim(call)) is None:

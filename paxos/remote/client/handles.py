@@ -10,10 +10,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-import msgspec
-
 from paxos.errors import UnknownGroup
-from paxos.remote.rpc.replies import Limits
+from paxos.remote.rpc._packing import Limits
 from paxos.typed.codec.caching import cached
 from paxos.typed.codec.classes import type_name
 
@@ -35,14 +33,6 @@ def class_argument(owner: type | None) -> str:
     return LeaseClasses(type_name(owner)) if getattr(owner, "_paxos_urgent", None) else type_name(owner)
 
 
-class ReportedLimits(msgspec.Struct, frozen=True, gc=False):
-    """The limits that a node has reported. ``at`` and ``moves`` are the client's loop time and move count at the request."""
-
-    limits: Limits
-    at: float
-    moves: int
-
-
 @dataclass(slots=True, eq=False)
 class TargetGroup:
     """The group that a handle addresses. The cluster's first group has no name."""
@@ -52,7 +42,7 @@ class TargetGroup:
     """0 until the target is bound."""
     moves: int = 0
     """The cluster of the last call. In a restored cluster, the id may name another group."""
-    reported: ReportedLimits | None = None
+    reported: Limits | None = None
 
     def pass_on(self, handles: Sequence[TargetGroup]) -> None:
         """Binds the unbound ``handles`` to this group, which has answered their calls."""

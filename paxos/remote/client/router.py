@@ -130,10 +130,12 @@ class Router:
                 call.aim(route, True)
                 return leader
         call.aim(route, False)
-        own: NodeConnection | None = call.on or (self.home if route.place is None else self._route_of(call)).own
-        if call.on is None and (own is None or not own.is_usable):
-            return None
-        return None if way is _GIVEN and own and own.address not in self._dialer.addresses else own
+        own: NodeConnection | None = call.on
+        if own is None:
+            own = (self.home if route.place is None else self._route_of(call)).own
+            if own is None or not own.is_usable:
+                return None
+        return None if way is _GIVEN and own.address not in self._dialer.addresses else own
 
     def _route_of(self, call: Call) -> Route:
         """Returns the route whose own node gets a call."""

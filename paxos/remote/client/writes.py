@@ -51,13 +51,12 @@ from paxos.machine.statemachine import urgent_commands
 from paxos.remote.client import _attempts
 from paxos.remote.client._attempts import FirstWrite, bad_reply, batch_call, batch_limits, note_limits, usable_limits
 from paxos.remote.client._collector import CallList, collecting_reads, collecting_writes
-from paxos.remote.client._lone_calls import LoneRead
 from paxos.remote.client._session import Call
 from paxos.remote.client.failures import GRACE_SECONDS, Kind, read_way
 from paxos.remote.client.handles import Arg, TargetGroup
 from paxos.remote.client.link import ClientLink
-from paxos.remote.rpc._packing import size_if_bytes
-from paxos.remote.rpc.replies import MAX_VALUE_BYTES, Limits, listed
+from paxos.remote.rpc._packing import Limits, size_if_bytes
+from paxos.remote.rpc.replies import MAX_VALUE_BYTES, listed
 from paxos.typed.codec.classes import type_name
 
 #: A write is refused if its limits arrive so many seconds after its deadline. Its attempt would get a second grace period.
@@ -116,13 +115,13 @@ class _ClientWrite(RetriedWrite):
         await self.link.pause(seconds)
 
     def advised_calls(self) -> int:
-        return self.group.reported.limits.advised_values if self.group.reported else MOST_VALUES
+        return self.group.reported.advised_values if self.group.reported else MOST_VALUES
 
     def urgent_calls(self) -> tuple[bytes, ...]:
         return urgent_commands(self._owners)
 
     def open_ticket(self) -> Ticket:
-        return _attempts.open_ticket(self.link, bool(self.calls.keys))
+        return _attempts.open_ticket(self.link.numbers, self.link.loop, bool(self.calls.keys), self.now())
 
     def verdict(self, error: BaseException) -> Verdict:
         if self.moves is not None and self.moves != self.link.cluster_identity.moves:
@@ -133,14 +132,16 @@ class _ClientWrite(RetriedWrite):
 
     async def choose_expiry(self) -> int:
         has_keys = bool(self.calls.keys)
-        reported = usable_limits(self.link, self.group, has_keys, self.moves, self.now()) if self.may_renew else None
+        # Without a connection, ask for new limits: the next node may be in a restored cluster, where an unsent write can run.
+        may_reuse = self.may_renew and self.link.router.own(self.group.name) is not None
+        reported = usable_limits(self.link, self.group, has_keys, self.moves, self.now()) if may_reuse else None
         if reported is None:
             await self._request("LIMITS", (), changes=False)
             if self.now() > self.retry.until + _LATE_LIMITS_SECONDS:
                 raise unanswered()
             reported = self.group.reported
             assert reported is not None
-        self.limits, self.moves = reported.limits, reported.moves
+        self.limits, self.moves = reported, reported.moves
         return _attempts.expiry_for(reported, has_keys, self.retry.until, self.now())
 
     def cuts(self) -> Sequence[Sequence[int]]:
@@ -195,7 +196,7 @@ class _ClientWrite(RetriedWrite):
             if self.now() >= begun + self._timeout / 2:  # the value may need more time than an attempt has
                 self._timeout *= 2
             raise
-        return note_limits(self.link, self.group, answer, begun, self.moves).limits, answer[1:]
+        return note_limits(self.link, self.group, answer, begun, self.moves), answer[1:]
 
     def attempt(self, values: list[bytes], keys: list[bytes] | None) -> Awaitable[list[object]]:
         reply, now, has_begun = _AttemptReply(self.is_cancelled), self.now(), self.is_rest or self.retry.doubt
@@ -234,9 +235,9 @@ class LoneWrite(FirstWrite):
 
     __slots__ = ()
 
-    def _write(self) -> _ClientWrite:
+    def _write(self, moves: int | None) -> _ClientWrite:
         owners = [] if self.owner is None else [self.owner]
-        return _ClientWrite(self.link, self.calls.group, self.calls, self.args, owners, self.moves)
+        return _ClientWrite(self.link, self.calls.group, self.calls, self.args, owners, moves)
 
     def start(self) -> None:
         calls, known = self.calls, self.link.known
@@ -244,10 +245,10 @@ class LoneWrite(FirstWrite):
             calls.group = known.of_name(calls.name)
         elif not calls.group.reported:
             calls.group = known.of_handle(calls.group)
-        self._write().start()
+        self._write(None).start()  # nothing was sent, so the write may go to any cluster
 
     def resume(self) -> Future[Any]:
-        write, first = self._write(), Future[Any]()
+        write, first = self._write(self.moves), Future[Any]()
         write.adopt(write.results_of(first, self.begun), self.ticket, self.expiry)
         write.start()
         return first
@@ -327,7 +328,7 @@ def _new_read(
     return callers, partial(_send_reads, link, callers, (machine, type_name(owner), consistency, staleness))
 
 
-read: Final = collecting_reads(_new_read, LoneRead)
+read: Final = collecting_reads(_new_read)
 
 
 def _send_reads(link: ClientLink, callers: CallList, args: tuple[Arg, ...]) -> None:

@@ -1,6 +1,8 @@
 from collections.abc import Iterable
 from typing import Final, final
 
+__test__: dict[str, str]
+
 def size_if_bytes(items: Iterable[object]) -> int:
     """Returns about the length of ``packed(items)`` if all items are bytes, as the results of typed calls are. Otherwise -1."""
 
@@ -26,3 +28,19 @@ class RequestHeader:
     begun: Final[bool]  # whether load must not refuse a batch: it is the rest of a split one, or in doubt
 
     def __init__(self, text: bytes) -> None: ...
+
+@final
+class Limits:
+    """The times and limits of a group, which a client needs for its next writes."""
+
+    now: int  # an upper bound for the group's steady time, in ns
+    key_expiry: int  # the latest expiry for a call with a key
+    size: int  # the maximum number of bytes in a batch of several values
+    values: int  # the maximum number of values in a batch
+    advised_values: int  # how many of them fit into the slice of a write set, at their recent cost
+    refused: Final[bool]  # whether the node has refused the batch of this reply, because of bad values
+    at: Final[float]  # the client's loop time at the request
+    moves: Final[int]  # and its count of moves to a restored cluster
+
+def packed_limits(now: int, key_expiry: int, size: int, values: int, advised: int, refused: bool, /) -> bytes:
+    """Returns the :class:`Limits` as a node sends them."""

@@ -10,7 +10,6 @@ from contextlib import suppress
 from typing import Any, Final
 
 import hiredis
-import msgspec
 
 from paxos import errors
 from paxos.config import BOUNDS
@@ -29,8 +28,6 @@ VERSION: Final = 16
 MAX_VALUE_BYTES: Final = int(BOUNDS["max_value"].most)
 #: The name of a batch in the call BATCH: the id of the caller, the number, and the watermark.
 NAME: Final = struct.Struct("<16sQQ")
-#: The fields of :class:`Limits` in a reply.
-LIMITS: Final = struct.Struct("<QQIII?")
 
 _ERRORS: Final[dict[str, type[Exception]]] = {
     **{
@@ -46,23 +43,6 @@ _WAIT: Final = "expected_wait="
 _BREAK: Final = "\N{LINE SEPARATOR}"  # stands for a line break in the text of an error
 _FRAMES: Final = "\N{PARAGRAPH SEPARATOR}"  # ends the text of an error, if frames follow
 _SHORT_RESULT_BYTES: Final = 256  # a result of this many bytes takes no more space than an error in its place
-
-
-class Limits(msgspec.Struct, frozen=True, gc=False):
-    """The times and limits of a group, which a client needs for its next writes. Times are steady times in ns."""
-
-    now: int
-    """An upper bound for the current steady time."""
-    key_expiry: int
-    """The latest expiry for a call with a key."""
-    size: int
-    """The maximum number of bytes in a batch of several values."""
-    values: int
-    """The maximum number of values in a batch."""
-    advised_values: int
-    """The number of values that fit into the slice of a write set, at their recent cost. At most ``values``."""
-    refused: bool
-    """Whether the node has refused the batch of this reply, because of bad values."""
 
 
 def encode(reply: object) -> bytes:
@@ -112,6 +92,8 @@ def final(result: object) -> object:
 
 class Outcomes(list[Any]):
     """The outcomes of the values of one call. An exception among them is an error of the library, never a result."""
+
+    __slots__ = ()
 
     @classmethod
     def of_results(cls, results: Sequence[object]) -> Outcomes:

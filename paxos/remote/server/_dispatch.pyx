@@ -1,21 +1,25 @@
 # cython: language_level=3, binding=False
 """The steps that each request of a client takes at a node. server.py explains them, and the stub _dispatch.pyi the names."""
 cimport cython
+from cpython.object cimport PyObject
+from cpython.sequence cimport PySequence_Fast_ITEMS
+from cpython.weakref cimport PyWeakref_NewRef
+from paxos.remote.rpc._packing cimport RequestHeader, packed_list, packed_reply, size_if_bytes
 
 from collections import deque
-from functools import partial
-from weakref import ref
 
 from paxos.errors import Applied, PartialOutcome, PaxosError, ValueTooLarge, VersionRefused, error_repr
 from paxos.group.tasks.verdict import verdict_of
 from paxos.remote.rpc import rights
-from paxos.remote.rpc._packing import RequestHeader, packed, size_if_bytes
 from paxos.remote.rpc.replies import MAX_VALUE_BYTES, Outcomes, Raised, encode, final, size_of, unsent
 from paxos.remote.server._resp_parser import ProtocolError
 from paxos.remote.server.budgets import MANY_COMMANDS, SECONDS_PER_BYTE
 from paxos.remote.server.bursts import BURST_GROUPS
 from paxos.remote.server.permits import hidden
 from paxos.typed.outcomes import without_frames
+
+cdef extern from "Python.h":
+    object PyObject_Vectorcall(function, PyObject **args, size_t count, PyObject *names)
 
 cdef enum:
     UNCHARGED_BYTES = 16384
@@ -28,6 +32,7 @@ cdef enum Word:
     GROUP, NAME, HEADER, ARGUMENTS
 
 FEW_BYTES, CALL_BYTES, REPLY_BYTES, RESULT_BYTES = UNCHARGED_BYTES, 64 << 20, 4 << 20, 2 * MAX_VALUE_BYTES
+cdef object is_number = bytes.isdigit
 cdef bytes READ = rights.READ, WRITE = rights.WRITE, EVERYBODY = rights.EVERYBODY
 # Calls with these rights are cancelled when their connection closes. Otherwise each new connection could leave behind a full
 # budget of calls that have no time limit.
@@ -37,7 +42,7 @@ cdef frozenset CANCELLABLE = frozenset({WRITE, rights.ANY_USER, rights.CREATE})
 cpdef Py_ssize_t size_of_call(list args) except -1:
     cdef Py_ssize_t size = 0
     for arg in args:
-        size += len(arg) + BYTES_PER_ARGUMENT
+        size += len(<bytes?>arg) + BYTES_PER_ARGUMENT
     return size
 
 
@@ -103,8 +108,9 @@ cdef class ReplyOutbox:
 
 
 def machine_of(group, machine, classes, values):
-    into = group.proposals.choice.of_request(classes, bool(values), machine)
-    if check := getattr(group.proposals.machines.get(into), "_paxos_check_client", None):       # see KvStateMachine
+    proposals = group.proposals
+    into = proposals.choice.of_request(classes, bool(values), machine)
+    if check := getattr(proposals.machines.get(into), "_paxos_check_client", None):       # see KvStateMachine
         check(values)
     return into
 
@@ -116,15 +122,21 @@ def large_answers(size):
     )
 
 
-def _has_ended(call):
-    """Like `done`, but without side effects, for a weak reference."""
-    return (alive := call()) is None or (<ServedCall>alive).has_ended
+@cython.final
+cdef class _HasEnded:
+    """Like `done` of a call, but without side effects."""
+
+    cdef object call                    # a weak reference
+
+    def __call__(self):
+        return (alive := self.call()) is None or (<ServedCall>alive).has_ended
 
 
 @cython.final
 cdef class ServedCall:
     cdef readonly Dispatcher connection
-    cdef readonly object header, group
+    cdef readonly RequestHeader header
+    cdef readonly object group
     cdef readonly bytes number
     cdef public double advanced_at
     cdef public object applied
@@ -138,7 +150,9 @@ cdef class ServedCall:
         if self.has_ended:
             return
         self.group, self.applied = group, group.applier.applied
-        self.run(self, group, reply, timeout, *self.args[ARGUMENTS:])
+        cdef list words = self.args[ARGUMENTS - 4:]
+        words[0], words[1], words[2], words[3] = self, group, reply, timeout
+        PyObject_Vectorcall(self.run, PySequence_Fast_ITEMS(words), len(words), NULL)
 
     def refer_to(self, reference):
         self.reference = reference
@@ -164,7 +178,7 @@ cdef class ServedCall:
             return self.send(b"$%d\r\n%b\r\n" % (len(<bytes>result), result), 0)
         if type(result) is Outcomes:
             fits = 0 <= size_if_bytes(result) <= bytes_left
-            return self.send(packed(result) if fits else result.encode(bytes_left, self.connection.shown), 0)
+            return self.send(packed_list(<list>result) if fits else result.encode(bytes_left, self.connection.shown), 0)
         try:
             result = final(result)
             if (size := size_of(result)) > max(bytes_left, BYTES_PER_CALL):
@@ -196,12 +210,10 @@ cdef class ServedCall:
         if self.connection.owes_cluster:
             self.connection.name_cluster()
         if self.names_position and group is not None and group.id == group_id:
-            instances = group.applier.applied + 1       # as `visible_instances`
-            self.end(b"*5\r\n:%b\r\n%b:%d\r\n:%d\r\n:%d\r\n" % (self.number, data, verdict, group_id, instances))
-        elif verdict or group_id:
-            self.end(b"*4\r\n:%b\r\n%b:%d\r\n:%d\r\n" % (self.number, data, verdict, group_id))
+            numbers = verdict, group_id, group.applier.applied + 1      # as `visible_instances`
         else:
-            self.end(b"*2\r\n:%b\r\n%b" % (self.number, data))
+            numbers = (verdict, group_id) if verdict or group_id else ()
+        self.end(packed_reply(self.number, data, numbers))
 
     cdef end(self, bytes data):
         cost, self.cost, self.has_ended, self.args = self.cost, 0, True, None
@@ -234,7 +246,7 @@ cdef class Dispatcher:
             self.data_received(bytes(self.buffer[:nbytes]))
 
     cdef object handler_of(self, list args):
-        is_call = len(args) >= ARGUMENTS and args[0] == b"CALL" and args[NUMBER].isdigit()
+        is_call = len(args) >= ARGUMENTS and args[0] == b"CALL" and is_number(args[NUMBER])
         return self.handlers.get(args[NAME]) if is_call else None
 
     cdef bint has_capacity(self) except -1:
@@ -305,9 +317,9 @@ cdef class Dispatcher:
         if (handler := self.handler_of(args)) is None:
             return self._run_plain_command(args)
         cdef ServedCall call = ServedCall.__new__(ServedCall)
-        cdef bytes right = handler[0]
+        cdef bytes right = (<tuple>handler)[0]
         account, user = self.account, self.user
-        call.connection, call.args, call.run, call.number = self, args, handler[1], args[NUMBER]
+        call.connection, call.args, call.run, call.number = self, args, (<tuple>handler)[1], args[NUMBER]
         call.is_read, call.is_cancellable = args[NAME] == b"READ", right in CANCELLABLE
         call.cost, call.names_position = size_of_call(args) + BYTES_PER_CALL, right == READ or right == WRITE
         with self.outbox.lock:
@@ -323,7 +335,8 @@ cdef class Dispatcher:
             if not (user.keys and call.names_position and right in user.unchecked):
                 self._authorize(right, args)
                 call.names_position |= args[NAME] == b"READY"       # a later stale read must show this state
-            call.header = RequestHeader(args[HEADER])
+            call.header = RequestHeader.__new__(RequestHeader)
+            call.header.read(args[HEADER])
             if right == WRITE:
                 self.note_write(call, share)
             if (args[GROUP] or call.header.group_id) and right != EVERYBODY:    # only a user may learn which groups exist
@@ -335,13 +348,16 @@ cdef class Dispatcher:
 
     cdef note_write(self, ServedCall call, share):
         if call.header.extension:
-            if not self.signs.attempts:
+            if not (attempts := <dict?>self.signs.attempts):
                 self.signs.start()
-            call.advanced_at = self.server.loop.time()
-            self.signs.attempts[call.number] = call
+            call.advanced_at, attempts[call.number] = self.server.loop.time(), call
         # A share outlasts its connections. It must not hold a huge name, or a call, which keeps the node alive.
-        share.burst[call.args[GROUP][:300]] = partial(_has_ended, ref(call))
-        if len(share.burst) >= BURST_GROUPS:
+        cdef _HasEnded has_ended = _HasEnded.__new__(_HasEnded)
+        cdef dict burst = share.burst
+        has_ended.call = PyWeakref_NewRef(call, None)
+        cdef bytes name = call.args[GROUP]
+        burst[name[:300] if name else name] = has_ended
+        if len(burst) >= BURST_GROUPS:
             self.server.end_burst(share)
 
     def _send_life_sign(self, number):

@@ -106,20 +106,18 @@ cdef class RequestReader:
 
     cdef list _args(self):
         """Returns the command from ``_start`` on. All its bytes are there, and its headers are valid."""
-        cdef list args = []
-        cdef Py_ssize_t count, length
-        self._at = self._start
-        self._header(c"*", MAX_ARGS, &count)
-        while count:
-            self._header(c"$", self._limit, &length)
-            args.append(PyBytes_FromStringAndSize(PyByteArray_AS_STRING(self._data) + self._at, length))
-            self._at += length + 2
-            count -= 1
-        self._start = self._at
+        cdef const char* data = PyByteArray_AS_STRING(self._data)
+        cdef Py_ssize_t at = self._start, length
+        cdef list args = [None] * _valid_header(data, &at)
+        for index in range(len(args)):
+            length = _valid_header(data, &at)
+            args[index] = PyBytes_FromStringAndSize(data + at, length)
+            at += length + 2
+        self._start = self._at = at
         self._missing = -1
         return args
 
-    cdef bint _header(self, char kind, Py_ssize_t most, Py_ssize_t* number) except -1:
+    cdef inline bint _header(self, char kind, Py_ssize_t most, Py_ssize_t* number) except -1:
         """Parses a header such as ``*3`` or ``$5`` at ``_at``, and moves past it. Returns False if its last byte has
         not arrived."""
         cdef const char* data = PyByteArray_AS_STRING(self._data)
@@ -157,6 +155,15 @@ cdef class RequestReader:
         args = split(line)
         self._start = self._at = stop + 1
         return args
+
+
+cdef inline Py_ssize_t _valid_header(const char* data, Py_ssize_t* at) noexcept:
+    """Returns the number of a header that was checked, and moves past it."""
+    cdef Py_ssize_t number = 0, digit = at[0] + 1
+    while data[digit] != c"\r":
+        number, digit = 10 * number + data[digit] - c"0", digit + 1
+    at[0] = digit + 2
+    return number
 
 
 cdef list split(bytes line):

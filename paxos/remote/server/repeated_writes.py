@@ -14,7 +14,7 @@ The group cannot remember identities for ever. So each write has an *expiry*, af
 *steady time*: a time of the group's replicated clock. The client chooses it once for all attempts. The node may refuse an expiry,
 but must never change it (rule 39). It only repeats the batch within the time of the attempt, and returns the rest to the client.
 
-Each reply is a list. It begins with the :class:`Limits` for the next writes. The outcomes of the values follow.
+Each reply is a list. It begins with the ``Limits`` for the next writes. The outcomes of the values follow.
 """
 
 import zlib
@@ -45,7 +45,8 @@ from paxos.group.tasks.verdict import Verdict, judged
 from paxos.machine.calls import Request
 from paxos.node.calls.attempts import NO_MAJORITY, Expiry, NodeWrite
 from paxos.node.calls.execute import HEAD_BYTES, KEYED_HEAD_BYTES, checked, sender_of
-from paxos.remote.rpc.replies import LIMITS, NAME, Outcomes
+from paxos.remote.rpc._packing import packed_limits
+from paxos.remote.rpc.replies import NAME, Outcomes
 from paxos.remote.server._dispatch import ServedCall, machine_of
 from paxos.remote.server.users import User
 
@@ -85,7 +86,7 @@ def begin_batch(
     identity: bytes | list[bytes], *values: bytes,
 ) -> None:  # fmt: skip
     """Executes values. ``identity`` is their name, or their keys."""
-    user, more, into = call.connection.user, call.header.extension, machine_of(group, machine, classes, values)
+    user, header, into = call.connection.user, call.header, machine_of(group, machine, classes, values)
     name, quota_id = None, 0
     requests: list[Request] | None = None
     if isinstance(identity, bytes):
@@ -99,7 +100,7 @@ def begin_batch(
         raise PaxosError(f"a batch needs 1 to {MOST_VALUES} keys, and as many values")
     sender = group.proposals.collector.sender or sender_of(call.connection.server.runtime, group)
     batch = _Batch(
-        sender, reply, [*values], requests, into, name, quota_id, int(expiry), timeout, more, call.header.begun
+        sender, reply, [*values], requests, into, name, quota_id, int(expiry), timeout, header.extension, header.begun
     )
     if not batch.attempt(FURTHEST_EXPIRY_NS):
         run_call(batch.check_and_send(call, partial(call.connection.admit, group, into, classes)), reply)
@@ -133,8 +134,9 @@ class _Batch(ClientBatch):
         self.reply.set_result(self.with_limits(self.lifetime_start, self.key_expiry, Outcomes.of_results(results)))
 
     def with_limits(self, now: int, key_expiry: int, outcomes: Outcomes, refused: bool = False) -> Outcomes:
-        (size, count), advised = self.sender.client_limits, self.sender.group.proposals.batch_calls
-        outcomes.insert(0, LIMITS.pack(now, key_expiry, size, count, count if count < advised else advised, refused))
+        sender = self.sender
+        (size, count), advised = sender.client_limits, sender.group.proposals.batch_calls
+        outcomes.insert(0, packed_limits(now, key_expiry, size, count, count if count < advised else advised, refused))
         return outcomes
 
     def resume(self) -> Future[Answer]:

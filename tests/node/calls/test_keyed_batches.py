@@ -8,7 +8,6 @@ from typing import Any
 from unittest.mock import patch
 
 import pytest
-from msgspec.structs import replace
 
 import paxos
 from banks import Bank, FeeBank
@@ -168,9 +167,8 @@ async def as_a_client(world: SimCluster, values: list[Any]) -> list[object]:
     """Returns the result of each value, or the class of its error. The client believes in the largest limits."""
     client: Any = await world.connect(1)
     await client.abandon("learns the limits")
-    target = client._calls._target
-    limits = replace(target.reported.limits, size=1 << 16, values=1024, advised_values=1024)
-    target.reported = replace(target.reported, limits=limits)
+    limits = client._calls._target.reported
+    limits.size, limits.values, limits.advised_values = 1 << 16, 1024, 1024
     return await outcomes(*[client.execute(value, key=str(number)) for number, value in enumerate(values)])
 
 

@@ -11,7 +11,7 @@ import pytest
 import paxos
 from nodes import DEADLINE, book
 from paxos.group.life_cycle.group_state import StateChange
-from paxos.remote.client import link
+from paxos.remote.client.connection import NodeConnection
 from paxos.testing import SimCluster
 
 pytestmark = pytest.mark.slow
@@ -48,10 +48,16 @@ def fast_path(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def sent(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """The names of the requests that clients have begun."""
+    """The names of the requests that clients have sent, without those that open a connection."""
     names: list[str] = []
-    begin = link.ClientLink.begin
-    monkeypatch.setattr(link.ClientLink, "begin", lambda self, call: (names.append(call.name), begin(self, call)))
+    send = NodeConnection.send
+
+    def noted(connection: NodeConnection, call: Any) -> None:
+        if call.route is not None:
+            names.append(call.name)
+        send(connection, call)
+
+    monkeypatch.setattr(NodeConnection, "send", noted)
     monkeypatch.setattr(
         "paxos.remote.client._attempts.FIRST_ATTEMPT_SECONDS", DEADLINE
     )  # so a slow machine causes no further attempts
@@ -117,7 +123,7 @@ def test_a_thread_asks_for_the_limits_of_a_name_once(tmp_path: Path, sent: list[
     ):
         node.create_group("a", kind="witness", timeout=DEADLINE)
         assert len({at.group("a").execute(Witness.write()) for at in (node, client) * 3}) == 1
-        assert sent[1:] == ["LIMITS", "BATCH", "BATCH", "BATCH"]
+        assert sent == ["LIMITS", "BATCH", "BATCH", "BATCH"]
 
 
 @everywhere

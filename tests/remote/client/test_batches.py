@@ -25,6 +25,7 @@ from paxos.remote.client._session import Call
 from paxos.remote.client.connection import NodeConnection
 from paxos.remote.client.failures import Kind
 from paxos.remote.client.handles import TargetGroup
+from paxos.remote.rpc._packing import packed_limits
 from paxos.remote.rpc.cluster_identity import Identity
 from paxos.remote.rpc.replies import NAME, encode
 from paxos.remote.server import _dispatch, handlers
@@ -374,10 +375,10 @@ def test_a_client_with_a_wrong_time_asks_again(keys: bool, error: int, tmp_path:
     async def body(client: Any, node: Any) -> None:
         await client.execute(b"first")
         group = sent[0].group
-        assert group.reported is not None
-        limits = group.reported.limits
-        wrong = msgspec.structs.replace(limits, now=limits.now + error, key_expiry=limits.key_expiry + error)
-        group.reported = msgspec.structs.replace(group.reported, limits=wrong)
+        known = group.reported
+        assert known is not None
+        head = packed_limits(known.now, known.key_expiry, known.size, known.values, known.advised_values, False)
+        _attempts.note_limits(client._link, group, [head], known.at - error / 1e9, None)
         assert await outcomes(begun(client, [b"a", b"b"], keys)) == [b"a", b"b"]
         assert machine.values == [b"first", b"a", b"b"]
         assert names(sent).count("LIMITS") == 2
@@ -514,7 +515,7 @@ def test_a_node_gives_up_the_calls_of_a_client_that_has_gone(name: str, group: s
         sim.partition([1], [2, 3])
         await sim.sleep(5)
         before, target = replies(), handle._calls._target
-        head = target.reported.limits.now + HOUR, "", ""
+        head = target.reported.now + HOUR, "", ""
         for number in range(30):
             args: dict[str, Any] = {
                 "BATCH": (*head, NAME.pack(bytes(16), number, 0), b"x"),

@@ -153,8 +153,8 @@ def test_a_lone_read_leaves_a_node_whose_class_hides_a_value(name: str) -> None:
 @simulate(Till, **QUIET)
 async def test_only_the_first_burst_is_split(world: SimCluster, bursts: list[int], expected: list[int]) -> None:
     client, sizes = await warm_client(world), []
-    begin = client._link.begin
-    with patch.object(client._link, "begin", lambda call: (sizes.append(len(call.arguments) - 4), begin(call))):
+    send = (own := client._link.router.own("")).send
+    with patch.object(own, "send", lambda call: (sizes.append(len(call.arguments) - 4), send(call))):
         for calls in bursts:
             await asyncio.gather(*[client.execute(Till.add(1)) for _ in range(calls)])
     assert sizes == expected
@@ -239,13 +239,13 @@ async def test_a_malformed_batch_is_refused(world: SimCluster, args: tuple[Any, 
 async def test_a_reply_advises_as_many_calls_as_fit_into_a_slice(world: SimCluster) -> None:
     client = await warm_client(world)
     group = client._calls._target
-    assert group.reported.limits.advised_values == group.reported.limits.values
+    assert group.reported.advised_values == group.reported.values
     proposals = world.node(1)._runtime.first.proposals
     proposals.max_wait = 10**9
     for _ in range(3):
         proposals.note_work(10, 10**8)
     await client.execute(Till.add(0))
-    assert 1 < group.reported.limits.advised_values < 10
+    assert 1 < group.reported.advised_values < 10
 
 
 @given(

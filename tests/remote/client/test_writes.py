@@ -15,7 +15,8 @@ from paxos.group.tasks.verdict import Verdict, judged
 from paxos.remote.client import remote, writes
 from paxos.remote.client.handles import TargetGroup
 from paxos.remote.client.remote import RemoteGroup, RemoteNode
-from paxos.remote.rpc.replies import LIMITS, NAME, Raised
+from paxos.remote.rpc._packing import packed_limits
+from paxos.remote.rpc.replies import NAME, Raised
 from scripted_nodes import RESTORED, Net, Sent, outcome
 
 SECOND = 10**9
@@ -32,7 +33,7 @@ class Echo(paxos.Replicated):
 
 def limits(size: int = 10_000, values: int = 10, *, refused: bool = False) -> bytes:
     """The group's time is 1000 s, and keys live for 100 s."""
-    return LIMITS.pack(1000 * SECOND, 1100 * SECOND, size, values, values, refused)
+    return packed_limits(1000 * SECOND, 1100 * SECOND, size, values, values, refused)
 
 
 def execute(group: RemoteGroup, *values: bytes, keys: bool = False, timeout: float = 20.0) -> list[Future[Any]]:
