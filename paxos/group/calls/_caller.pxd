@@ -25,7 +25,10 @@ cdef class Numbers:
     cdef dict held                  # an ordered set of the tickets whose calls may be executed
     cdef dict cancelled             # by scope: those of them that have a cancelled call, in a list
     cdef object cancellations       # the count of the process at the last search for cancelled calls
-    cdef double used_at
+    cdef double used_at             # times are those of the wall clock
+    cdef double next_id_at          # before this time, a pause brings no new id
+    cdef Series doubted             # an attempt under this id has timed out, and may be applied until `doubted_until`
+    cdef double doubted_until
 
     cdef Ticket next_ticket(self, bytes new_id)
     cpdef part_from_copies(self, double wall, random_bytes)

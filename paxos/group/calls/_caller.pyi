@@ -31,6 +31,8 @@ class Numbers:
         """Returns the id of the caller, the number and the watermark for the next attempt of an open batch."""
     def retire(self) -> None:
         """Gives the next batch a new id. Otherwise the copies of a process would use the same names (rule 98)."""
+    def keep_id(self, ticket: Ticket, until: float) -> None:
+        """Prefers the id of a batch in doubt until this time of the wall clock. Only its watermark stops a late attempt."""
     def part_from_copies(self, wall: float, random_bytes: Callable[[int], bytes]) -> None:
         """Call this before ``open``, with the wall clock. A long pause retires the id, and a short one skips many numbers."""
     def hold(self, ticket: Ticket, completions: list[Completion], scope: str) -> bool:

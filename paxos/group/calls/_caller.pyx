@@ -8,7 +8,7 @@ Threads share these objects. No Python code runs while a method changes their fi
 """
 cimport cython
 from cpython.list cimport PyList_GET_ITEM
-from libc.math cimport fabs
+from libc.math cimport INFINITY, fabs
 from libc.stdint cimport uint64_t
 from paxos.native.engine._prefetch cimport prefetch
 from paxos.native.engine._wakeups cimport TaskFuture, Wakeups, complete, complete_in_row
@@ -19,7 +19,9 @@ from paxos.group.tasks.completion import complete_raised
 from paxos.native.engine import _wakeups
 
 cdef list cancellations = _wakeups.cancellations
-cdef double IDLE_SECONDS = 10       # with less, a client that writes seldom would fill the group's table of callers
+cdef double IDLE_SECONDS = 10
+# A group keeps an id for up to an hour. So pauses bring a dozen new ids at once, and then a dozen in an hour.
+cdef double ID_KEPT_SECONDS = callers.MAX_EXPIRY_NS / 1e9, ID_EVERY_SECONDS = ID_KEPT_SECONDS / 12
 cdef double PAUSE_SECONDS = 0.1
 cdef uint64_t WINDOW_BATCHES = callers.WINDOW_BATCHES
 
@@ -39,7 +41,7 @@ cdef class Numbers:
     """See the stub _caller.pyi."""
 
     def __cinit__(self):
-        self.held, self.cancelled = {}, {}
+        self.held, self.cancelled, self.next_id_at = {}, {}, -INFINITY
 
     cdef Ticket next_ticket(self, bytes new_id):
         """Returns the ticket for the next batch. Returns None if a new caller id is needed, but `new_id` is None."""
@@ -64,17 +66,26 @@ cdef class Numbers:
     def retire(self):
         self.series = None
 
+    def keep_id(self, Ticket ticket not None, double until):
+        if ticket.series is not None:
+            self.doubted, self.doubted_until = ticket.series, until
+
     cpdef part_from_copies(self, double wall, random_bytes):
         cdef double pause = fabs(wall - self.used_at)
-        cdef Series series = self.series
         cdef uint64_t skipped
         self.used_at = wall
-        if pause >= IDLE_SECONDS:
+        if pause >= IDLE_SECONDS and not (may_skip(self.series) and 0 < self.next_id_at - wall <= ID_EVERY_SECONDS):
             self.series = None
-        elif pause >= PAUSE_SECONDS and series is not None:
+            self.next_id_at = min(max(self.next_id_at, wall - ID_KEPT_SECONDS), wall) + ID_EVERY_SECONDS
+        if self.doubted is not None and wall >= self.doubted_until:
+            self.series = self.doubted = None
+        elif self.series is not self.doubted and may_skip(self.doubted):
+            self.series, pause = self.doubted, max(pause, PAUSE_SECONDS)
+        cdef Series series = self.series
+        if pause >= PAUSE_SECONDS and series is not None:
             # A later copy gets a higher number, which the watermark of an earlier one has not passed. 64 bits last for 34 years.
             skipped = (<uint64_t>(pause * 1000) << 24) + <uint64_t>int.from_bytes(random_bytes(3))
-            if series.next == series.watermark:
+            if may_skip(series):
                 series.next = series.watermark = series.next + skipped
 
     cpdef bint hold(self, Ticket ticket, list completions, str scope) except -1:
@@ -138,6 +149,10 @@ cdef class Numbers:
                 series.closed.remove(series.watermark)
                 series.watermark += 1
         self.unmark(ticket)
+
+
+cdef inline bint may_skip(Series series) noexcept:
+    return series is not None and series.next == series.watermark
 
 
 cpdef bint has_cancelled(list completions) except -1:

@@ -19,6 +19,7 @@ id (rule 41). The name may mean another group by now, or another call may have b
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from itertools import pairwise, repeat
+from time import time
 from typing import Any, Final
 
 from paxos.errors import (
@@ -33,7 +34,7 @@ from paxos.errors import (
 )
 from paxos.group.calls._caller import Ticket, has_cancelled
 from paxos.group.calls.retry import SOME_FAILED, OneCall, RetriedWrite, unanswered
-from paxos.group.system.caller_table import MOST_BYTES, MOST_VALUES
+from paxos.group.system.caller_table import MARGIN_NS, MOST_BYTES, MOST_VALUES
 from paxos.group.tasks.completion import (
     BatchRefused,
     Completion,
@@ -44,6 +45,7 @@ from paxos.group.tasks.completion import (
     in_batches,
     nanoseconds,
 )
+from paxos.group.tasks.retry import LONGEST_PAUSE_SECONDS
 from paxos.group.tasks.runner import Future, run_call
 from paxos.group.tasks.verdict import Verdict, verdict_of
 from paxos.machine.calls import Outcome
@@ -122,6 +124,12 @@ class _ClientWrite(RetriedWrite):
 
     def open_ticket(self) -> Ticket:
         return _attempts.open_ticket(self.link.numbers, self.link.loop, bool(self.calls.keys), self.now())
+
+    def _close(self) -> None:
+        if self.ticket and self.retry.doubt and (left := self.retry.until - self.now()) <= LONGEST_PAUSE_SECONDS:
+            wall = self.now() if hasattr(self.link.loop, "random_bytes") else time()  # a simulated loop has one clock
+            self.link.numbers.keep_id(self.ticket, wall + left + MARGIN_NS / 1e9)
+        super()._close()
 
     def verdict(self, error: BaseException) -> Verdict:
         if self.moves is not None and self.moves != self.link.cluster_identity.moves:

@@ -1,6 +1,7 @@
 """The copies of a process snapshot do not share a caller id (rule 98)."""
 
 import asyncio
+import math
 import time
 from pathlib import Path
 from typing import Any
@@ -67,6 +68,59 @@ async def test_a_client_that_keeps_writing_keeps_its_id(world: SimCluster) -> No
         await client.execute(Till.add(1))
         await world.sleep(9)
     assert len(world.node(1)._runtime.first.applier.machines.system.callers) == 1
+
+
+@simulate(Till, **QUIET)
+async def test_a_slow_writer_with_long_timeouts_holds_few_slots(world: SimCluster) -> None:
+    await world.settle()
+    client, callers = await world.connect(1), world.node(1)._runtime.first.applier.machines.system.callers
+    for total in range(1, 33):
+        assert await client.execute(Till.add(1), timeout=math.inf) == total
+        await world.sleep(11)
+    assert len(callers) == 14  # the first id, a dozen more, and one after five minutes
+
+
+@pytest.mark.parametrize("timeout", [1, 2])
+@pytest.mark.parametrize("is_busy", [False, True])
+def test_a_new_connection_does_not_let_a_write_that_has_timed_out_follow_a_later_one(
+    timeout: int, is_busy: bool
+) -> None:
+    """The attempt waits in the socket of a paused follower. A busy client has taken a new id even before the timeout."""
+
+    async def main() -> None:
+        await sim.settle()
+        leader = (await sim.node(1).leader()).node_id
+        order = sorted((1, 2, 3), key=leader.__eq__)
+        client = await sim.connect(*order)
+        await client.execute(Till.add(1))
+        sim.cluster.world.pause(order[0] - 1, 7 * 10**9)
+        late = asyncio.ensure_future(client.execute(Till.add(100), timeout=timeout))
+        others = []
+        if is_busy:
+            for _ in range(2):
+                await sim.sleep(timeout / 2 + 0.1)
+                others.append(asyncio.ensure_future(client.execute(Till.add(0), timeout=timeout)))
+        await asyncio.gather(*others, return_exceptions=True)
+        with pytest.raises(paxos.OutcomeUnknown):
+            await late
+        assert await client.execute(Till.add(1)) == 2
+        await sim.sleep(15)
+        assert await client.read(Till.share(1)) == 2
+
+    with SimCluster(Till, seed=1) as sim:
+        sim.run(main())
+
+
+@simulate(Till, **QUIET)
+async def test_copies_part_again_when_a_write_that_has_timed_out_has_expired(world: SimCluster) -> None:
+    clients = await copies(world)
+    world.cluster.world.pause(0, 2 * 10**9)
+    await asyncio.gather(*[client.execute(Till.add(0), timeout=0.1) for client in clients], return_exceptions=True)
+    await world.sleep(5)
+    await asyncio.gather(*[client.execute(Till.add(0)) for client in clients], return_exceptions=True)
+    await world.sleep(5)
+    for totals in [2, 3, 4], [5, 6, 7]:
+        assert [await client.execute(Till.add(1)) for client in clients] == totals
 
 
 @pytest.mark.parametrize("step_seconds", [11, -11])
