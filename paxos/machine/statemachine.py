@@ -496,12 +496,12 @@ def calls_hook(cls: type[StateMachine]) -> Callable[[], Any]:
 
 def urgent_calls(machines: Iterable[StateMachine]) -> tuple[bytes, ...]:
     """Returns the beginnings of the commands that renew or end a lease. Load neither refuses nor delays them (rule 91)."""
-    return urgent_commands([machine.commands_of for machine in machines if machine.commands_of])
+    return commands_in("_paxos_urgent", [machine.commands_of for machine in machines])
 
 
-def urgent_commands(owners: Iterable[type]) -> tuple[bytes, ...]:
-    """Like :func:`urgent_calls`, for the classes that define the commands."""
-    return tuple([call for owner in owners for base in owner.__mro__ for call in vars(base).get("_paxos_urgent", ())])
+def commands_in(hook: str, owners: Iterable[type | None]) -> tuple[bytes, ...]:
+    """Returns the beginnings of the commands that these classes, or their bases, list in the attribute ``hook``."""
+    return tuple([call for owner in owners if owner for base in owner.__mro__ for call in vars(base).get(hook, ())])
 
 
 def start_hook(machine: StateMachine) -> Callable[..., None]:

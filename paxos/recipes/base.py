@@ -20,7 +20,7 @@ from paxos.typed.tables.stored import copy_for
 from paxos.typed.write_sets.timers import steady_wake_at
 
 #: Private names that several bases of a class may define without a conflict.
-_SHARED: Final = frozenset({"_abc_impl", "_became_ready", "_paxos_timers", "_paxos_urgent"})
+_SHARED: Final = frozenset({"_abc_impl", "_became_ready", "_paxos_timers", "_paxos_unordered", "_paxos_urgent"})
 
 
 class Recipe(Replicated):

@@ -131,6 +131,7 @@ class JobMachine[T = Any](Recipe):
 
     emits: ClassVar[Any] = JobReady
     _paxos_urgent: ClassVar[tuple[bytes, ...]] = b"extend_job(", b"delete_job(", b"nack_job(", b"void_ticket("
+    _paxos_unordered: ClassVar[tuple[bytes, ...]] = b"extend_job(", b"delete_job(", b"void_ticket("
 
     _jobs: Table[int, _StoredJob]
     _job_items: Table[int, Any]  # separate from the jobs, because an item may be large, and its job changes often

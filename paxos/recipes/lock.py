@@ -133,6 +133,7 @@ class Lock(Recipe):
     emits: ClassVar[Any] = Grant
     _paxos_maintenance = True  # leases must expire even in a paused copy, where the holders never release their locks
     _paxos_urgent: ClassVar[tuple[bytes, ...]] = b"acquire(name,claim", b"renew(name,token", b"release(name,claim"
+    _paxos_unordered: ClassVar[tuple[bytes, ...]] = b"acquire(name,claim", b"renew(name,token"
 
     _lines: Table[str, _Line]
     _lock_claims: Table[tuple[str, bytes], _Entry]
@@ -396,7 +397,8 @@ class _Claim(Handle):
         self._id = self._runner.new_id()
         self._number, self._asked = 0, 0.0  # the number of the last `acquire`, and a time before it was sent
         self._unsure = False  # whether an `acquire` may still be in flight
-        self._ended = self._runner.flag()
+        self._has_left = False
+        self._ended = self._runner.flag()  # ends the renewals. They go on while the release waits for cancelled writes
         self._lost = False
         self._process = os.getpid()
         self._now = clock_of_loop() if isinstance(terms.group, Group) else self._runner.now
@@ -411,9 +413,12 @@ class _Claim(Handle):
 
     def holds(self) -> bool:
         """Returns whether this claim still holds the lock. Thread-safe. Once it has returned False, it never returns True."""
+        return self._lasts() and not self._has_left
+
+    def _lasts(self) -> bool:
         if self._now() >= self.sure or self._process != os.getpid():
             self._lost = True
-        return not (self._lost or self._ended.is_set())
+        return not self._lost
 
     def seconds_until_check(self) -> float:
         return min(self.sure - self._now(), WATCH_SECONDS)
@@ -423,7 +428,7 @@ class _Claim(Handle):
         self._on_loss = call
 
     def has_ended(self) -> bool:
-        return self._ended.is_set()
+        return self._has_left
 
     def stands_in_way(self, terms: _Terms, user: object) -> bool:
         """Returns whether ``user`` holds the lock of ``terms`` with this claim."""
@@ -522,8 +527,8 @@ class _Claim(Handle):
     async def _renew(self, lock: weakref.ref[object]) -> None:
         lease, now = self._terms.lease, self._now
         asked = self.sure - SURE_SHARE * lease
-        while not await self._ended.wait_for(max(asked + lease / 8 - now(), 0)) and self.holds():
-            if lock() is None:  # the lock object was garbage-collected, so nobody can leave the block
+        while not await self._ended.wait_for(max(asked + lease / 8 - now(), 0)) and self._lasts():
+            if lock() is None and not self._has_left:  # the lock was garbage-collected, so nobody can leave the block
                 self.user, self._lost = None, True
                 await self._release(lease / 4)
                 return
@@ -534,7 +539,7 @@ class _Claim(Handle):
             except PaxosError as error:  # if no attempt succeeds, the claim expires at the time `sure`
                 self._trouble = error
                 continue
-            if not self.holds():
+            if not self._lasts():
                 return
             if renewed:
                 self.sure, self._trouble = asked + SURE_SHARE * lease, None
@@ -548,7 +553,6 @@ class _Claim(Handle):
         if self._process != os.getpid():  # a fork has copied the block, and the parent still relies on the lock
             return LockLost(f"the lock {self._terms.name!r:.80} (token {self.token}) belongs to the parent process")
         held = self.holds()
-        self._ended.set()
         if await self._release(min(self._terms.lease / 4, self._terms.timeout)) and held:
             return None
         why = "" if self._trouble is None else f": {self._trouble}"
@@ -558,17 +562,22 @@ class _Claim(Handle):
 
     async def _release(self, timeout: float) -> bool:
         """Ends the claim, now or later. Returns False if its token certainly did not hold the lock."""
-        self._timeout = timeout
         try:
-            return await self._execute(Lock.release(self._terms.name, self._id, self._unsure)) == self.token
+            return await self._send_release(timeout) == self.token
         except TEMPORARY_ERRORS:
             self._withdraw_later()
         except PaxosError:  # such as NodeClosed; the claim ends by itself
-            return True
+            self._ended.set()
         except BaseException:
             self._withdraw_later()
             raise
         return True
+
+    async def _send_release(self, timeout: float) -> int | None:
+        self._has_left, self._timeout = True, timeout
+        token = await self._execute(Lock.release(self._terms.name, self._id, self._unsure))
+        self._ended.set()
+        return token
 
     def _withdraw_later(self) -> None:
         work = self._withdraw()
@@ -576,18 +585,19 @@ class _Claim(Handle):
             self._runner.spawn(work, "paxos-lock")
         except RuntimeError:  # the event loop or the interpreter has ended; the claim ends by itself
             work.close()
+            self._lost = True
 
     async def _withdraw(self) -> None:
-        self._timeout = MIN_TIMEOUT_SECONDS
         give_up = self._now() + WITHDRAWAL_SECONDS
         with contextlib.suppress(PaxosError):  # such as NodeClosed; the claim ends by itself
             while self._now() < give_up:
                 try:
-                    await self._execute(Lock.release(self._terms.name, self._id, self._unsure))
+                    await self._send_release(MIN_TIMEOUT_SECONDS)
                 except TEMPORARY_ERRORS:
                     await self._runner.sleep(0.1)
                 else:
                     return
+        self._ended.set()
 
 
 #: The blocks that this task or thread has entered. A new task inherits them, and so does ``asyncio.to_thread``.

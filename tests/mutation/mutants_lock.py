@@ -131,7 +131,7 @@ LOCK: Final[tuple[Mutant, ...]] = (
         "forgotten-block-is-renewed",
         "liveness: a lock that nobody can release is renewed for ever",
         "recipes/lock.py:_renew",
-        "if lock() is None:",
+        "if lock() is None and not self._has_left:",
         "if False:",
         hunt="test recipes/test_lock.py::test_each_way_out_releases_the_lock",
     ),

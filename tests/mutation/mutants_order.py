@@ -52,9 +52,17 @@ ORDER: Final = (
         "lock-waits-for-a-cancelled-write",
         "97: a cancelled write holds up the commands of a lock",
         "group/calls/retry.py:_wait_for_cancelled",
-        "self.urgent_calls()",
+        'commands_in("_paxos_unordered", self.owners())',
         "()",
         hunt=_CANCELLED + "test_reads_other_groups_abandon_and_locks_do_not_wait",
+    ),
+    Mutant(
+        "release-passes-a-cancelled-write",
+        "97: a lock passes on before the cancelled write of its holder",
+        "group/calls/retry.py:_wait_for_cancelled",
+        '"_paxos_unordered"',
+        '"_paxos_urgent"',
+        hunt="test recipes/test_late_writes.py::test_a_lock_passes_on_only_after_the_cancelled_writes_of_its_holder",
     ),
     Mutant(
         "cancelled-call-keeps-its-turn",

@@ -1,12 +1,17 @@
 """The plain writes of a job or of a lock's holder that are still in flight when the next one begins (rules 52 and 97)."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+import contextlib
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import Any
 
 import pytest
 
 import paxos
+from paxos.group.calls.admission_queue import Priority
+from paxos.group.tasks.runner import Future
+from paxos.node.calls.attempts import NodeWrite
 from paxos.recipes import Lock, LockLost, Queue, run_on_leader
 from paxos.testing import SimCluster
 
@@ -95,6 +100,51 @@ def test_the_write_of_a_lost_lock_is_not_repeated(write: Write) -> None:
             sim.heal()
             await asyncio.sleep(5)
         assert await sim.node(own).read(Diary.text()) == "warm new"
+
+    with SimCluster(Diary, seed=1, tuning=TUNING) as sim:
+        sim.run(main())
+
+
+async def strand(caller: Any, seconds: float, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Leaves a cancelled write that needs ``seconds`` to reach the log, while all other calls pass."""
+    propose = NodeWrite.propose
+
+    def slowly(write: NodeWrite, chunk: list[bytes], calls: Sequence[bytes] = ()) -> Any:
+        if not any([b"old" in each for each in calls]):
+            return propose(write, chunk, calls)
+        answer, proposals = Future[Any](), write.group.proposals
+        send = partial(proposals.submit_batch, answer, chunk, 5, write.machine, calls, Priority.BEGUN, bool)
+        asyncio.get_running_loop().call_later(seconds, send)
+        return answer
+
+    monkeypatch.setattr(NodeWrite, "propose", slowly)
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(caller.execute_many([Diary.add("old")]), 0.1)
+
+
+@pytest.mark.parametrize("seconds", [1, 20], ids=["soon", "after two leases"])
+def test_a_lock_passes_on_only_after_the_cancelled_writes_of_its_holder(
+    seconds: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def main() -> None:
+        async with Lock.on(sim.node(1), "door"):
+            await strand(sim.node(1), seconds, monkeypatch)
+        async with Lock.on(sim.node(2), "door", wait=seconds + 1):
+            assert await sim.node(2).read(Diary.text()) == "old"
+
+    with SimCluster(Diary, seed=1, tuning=TUNING) as sim:
+        sim.run(main())
+
+
+def test_a_failed_job_comes_back_only_after_the_cancelled_writes_of_its_worker(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        await Queue.on(sim.node(1), "work").put(1)
+        with contextlib.suppress(KeyError):
+            async with Queue.on(sim.node(1), "work").job():
+                await strand(sim.node(1), 5, monkeypatch)
+                raise KeyError
+        async with Queue.on(sim.node(2), "work").job():
+            assert await sim.node(2).read(Diary.text()) == "old"
 
     with SimCluster(Diary, seed=1, tuning=TUNING) as sim:
         sim.run(main())

@@ -38,6 +38,7 @@ from paxos.group.tasks.completion import BatchRefused, Completion, NotRun, compl
 from paxos.group.tasks.retry import Retry
 from paxos.group.tasks.runner import Future, run_call
 from paxos.group.tasks.verdict import Verdict, judged
+from paxos.machine.statemachine import commands_in
 from paxos.native.engine._wakeups import TaskFuture
 
 SOME_FAILED: Final = "some values have no result; see .outcomes"
@@ -155,8 +156,8 @@ class RetriedWrite(ABC):
         """Returns how many calls the leader runs in one time slice."""
 
     @abstractmethod
-    def urgent_calls(self) -> tuple[bytes, ...]:
-        """Returns the beginnings of the commands that never wait (rule 91)."""
+    def owners(self) -> Iterable[type | None]:
+        """Returns the classes that may define the commands."""
 
     def cuts(self) -> Sequence[Sequence[int]]:
         """Returns the calls of each batch, if they do not fit into one under the limits that came with the expiry."""
@@ -294,7 +295,7 @@ class RetriedWrite(ABC):
 
     async def _wait_for_cancelled(self, numbers: Numbers) -> None:
         """Waits for the writes that were cancelled before this one began. Later cancellations do not prolong the wait."""
-        beginnings, values = self.urgent_calls(), self.calls.values
+        beginnings, values = commands_in("_paxos_unordered", self.owners()), self.calls.values
         others = [at for at in self.left if not values[at].startswith(beginnings)]
         if not others:
             return

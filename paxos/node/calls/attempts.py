@@ -38,7 +38,6 @@ from paxos.group.tasks.runner import Future
 from paxos.group.tasks.verdict import Verdict, judged, verdict_of
 from paxos.machine._calls import key_bytes, key_checksum
 from paxos.machine.calls import Request, fingerprints
-from paxos.machine.statemachine import urgent_calls
 from paxos.node.node_runtime import NodeRuntime
 
 NO_MAJORITY: Final = "this node has not reached a majority in time; the value was not executed"
@@ -142,8 +141,8 @@ class NodeWrite(RetriedWrite):
     def advised_calls(self) -> int:
         return self.group.proposals.batch_calls
 
-    def urgent_calls(self) -> tuple[bytes, ...]:
-        return urgent_calls(self.group.proposals.machines.values())
+    def owners(self) -> list[type | None]:
+        return [machine.commands_of for machine in self.group.proposals.machines.values()]
 
     def not_run_in_time(self) -> PaxosError:
         return self.group.proposals.counted(super().not_run_in_time())

@@ -49,7 +49,6 @@ from paxos.group.tasks.retry import LONGEST_PAUSE_SECONDS
 from paxos.group.tasks.runner import Future, run_call
 from paxos.group.tasks.verdict import Verdict, verdict_of
 from paxos.machine.calls import Outcome
-from paxos.machine.statemachine import urgent_commands
 from paxos.remote.client import _attempts
 from paxos.remote.client._attempts import FirstWrite, bad_reply, batch_call, batch_limits, note_limits, usable_limits
 from paxos.remote.client._collector import CallList, collecting_reads, collecting_writes
@@ -119,8 +118,8 @@ class _ClientWrite(RetriedWrite):
     def advised_calls(self) -> int:
         return self.group.reported.advised_values if self.group.reported else MOST_VALUES
 
-    def urgent_calls(self) -> tuple[bytes, ...]:
-        return urgent_commands(self._owners)
+    def owners(self) -> Sequence[type]:
+        return self._owners
 
     def open_ticket(self) -> Ticket:
         return _attempts.open_ticket(self.link.numbers, self.link.loop, bool(self.calls.keys), self.now())

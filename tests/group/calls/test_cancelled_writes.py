@@ -117,12 +117,13 @@ def test_reads_other_groups_abandon_and_locks_do_not_wait(is_client: bool) -> No
         lost = proposals.pop_waiting(max(proposals.waiting))  # so the write gets no answer for now
         given_up.cancel()
         held = asyncio.ensure_future(caller.execute(Workshop.glance(), timeout=1000))
-        async with asyncio.timeout(1), Lock.on(caller, "door"):
+        async with asyncio.timeout(5), Lock.on(caller, "door", lease=1):
             await caller.group("g").execute(Diary.add("other"))
             await caller.group("g").read(Diary.text())
             await caller.abandon("key")
-        assert not held.done()
-        lost[0].set_exception(paxos.OutcomeUnknown("lost"))
+            await asyncio.sleep(1.5)
+            assert not held.done()
+            lost[0].set_exception(paxos.OutcomeUnknown("lost"))
         await held
 
     with SimCluster(Workshop, kinds={"diary": Diary}, seed=1, tuning=paxos.Tuning(batch_bytes=1 << 16)) as sim:

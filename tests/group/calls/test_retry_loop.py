@@ -111,7 +111,7 @@ class Played(RetriedWrite):
     def advised_calls(self) -> int:
         return self.script.most_calls
 
-    def urgent_calls(self) -> tuple[bytes, ...]:
+    def owners(self) -> tuple[type, ...]:
         return ()
 
     def cuts(self) -> Sequence[Sequence[int]]:
