@@ -74,12 +74,17 @@ def run(service: Service, log_level: str, until_stdin_ends: bool) -> None:
         level=log_level.upper(), format="%(asctime)s %(levelname)s %(name)s: %(message)s", handlers=[output]
     )
     handlers = {number: signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)}
+
+    def restore_handlers() -> None:
+        while handlers:
+            signal.signal(*handlers.popitem())
+
+    os.register_at_fork(after_in_child=restore_handlers)  # or a pool of multiprocessing could not end its processes
     try:
         with asyncio.Runner(loop_factory=new_loop) as runner:
             runner.run(_with_signals(service, output.say, until_stdin_ends))
     finally:
-        for number, handler in handlers.items():  # a closed uvloop loop leaves its dead handlers installed
-            signal.signal(number, handler)
+        restore_handlers()  # a closed uvloop loop leaves its dead handlers installed
         output.end()
 
 
