@@ -13,7 +13,7 @@ from paxos.syscalls import process_start
 #: A hash is as long as a short commit id.
 HASH_CHARS: Final = 12
 #: An upgrade of the library or of Python must not change the build.
-_NOT_THE_USERS: Final = {"paxos", *sys.stdlib_module_names}
+NOT_THE_USERS: Final = {"paxos", *sys.stdlib_module_names}
 
 
 def _process_start() -> int:
@@ -27,14 +27,19 @@ def _process_start() -> int:
 BEGUN: Final = _process_start()  # a forked process keeps the time of its parent, which may have imported the code
 
 
-def _replaced_since_start(file: Path) -> bool:
-    """Returns whether a file, or a symbolic link on its path, has changed since this process began. Raises OSError."""
-    links = [path.lstat() for path in (file, *file.parents) if path.is_symlink()]
-    return any(found.st_ctime_ns > BEGUN for found in (file.stat(), *links))
+def contents_of(file: Path) -> bytes | None:
+    """Returns None if the file cannot be read, or if it or a symbolic link on its path has changed since this process began."""
+    try:
+        contents = file.read_bytes()
+        links = [path.lstat() for path in (file, *file.parents) if path.is_symlink()]
+        # After a deployment, the file has code that this process does not run. Its hash would hide an outdated node.
+        return None if any(found.st_ctime_ns > BEGUN for found in (file.stat(), *links)) else contents
+    except OSError:
+        return None
 
 
 def of_user(cls: type) -> bool:
-    return cls.__module__.split(".")[0] not in _NOT_THE_USERS
+    return cls.__module__.split(".")[0] not in NOT_THE_USERS
 
 
 def short_hash(parts: Iterable[bytes]) -> str:
@@ -55,10 +60,6 @@ def hash_of_sources(classes: Iterable[type]) -> str | None:
 def _source_of(cls: type) -> bytes | None:
     """Returns the contents of the file that defines a class, or None if they are unknown."""
     try:
-        if (file := inspect.getsourcefile(cls)) is None:
-            return None
-        source = Path(file).read_bytes()
-        # After a deployment, the file has code that this process does not run. Its hash would hide an outdated node.
-        return None if _replaced_since_start(Path(file)) else source
+        return None if (file := inspect.getsourcefile(cls)) is None else contents_of(Path(file))
     except OSError, TypeError:  # the class has no file
         return None

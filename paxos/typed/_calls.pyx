@@ -453,6 +453,8 @@ cdef class Answerer:
         except BaseException as error:
             if self.is_at_caller and is_from_handler(error):
                 raise
+            if self.is_at_caller and isinstance(error, ImportError):
+                raise VersionRefused("only the node may have this module") from None
             _free_variables(error)
             if ends_process(error) or isinstance(error, CorruptState):
                 raise

@@ -26,6 +26,7 @@ from paxos.typed.bookkeeping import bookkeeping_of
 from paxos.typed.codec.caching import cached
 from paxos.typed.codec.classes import type_name
 from paxos.typed.declarations import rules_of, subclasses
+from paxos.typed.local_modules import modules_of_node
 from paxos.typed.releases.schema import Schema
 from paxos.typed.replicated import Replicated
 from paxos.typed.table_calls import add_table_calls
@@ -43,6 +44,7 @@ def _sources_of(cls: type) -> str | None:
 
 def read_sources() -> None:
     """Call this at the start of a node. Later, a deployment for its workers may have replaced the files."""
+    modules_of_node()
     for cls in subclasses(Replicated):
         _sources_of(cls)
 
@@ -81,6 +83,7 @@ class GroupDescription(msgspec.Struct, frozen=True):
     node_id: int
     decimals: dict[str, Any]
     """The arguments of the decimal context. Signals are given by name."""
+    modules: dict[str, str | None]
 
     def own_classes(self) -> dict[int, type[Replicated]]:
         """Returns the classes that this process shares with the node, by the id of their state machine."""
@@ -148,5 +151,5 @@ def describe(cluster_token: str, group_id: int, machines: Mapping[int, StateMach
         decimals[part] = [signal.__name__ for signal, is_set in getattr(numbers, part).items() if is_set]
     classes = {id_: (type_name(owner), fingerprint(owner)) for id_, owner in owners.items()}
     return msgspec.json.encode(
-        GroupDescription(cluster_token, group_id, build, classes, chosen, context[NODE_ID], decimals)
+        GroupDescription(cluster_token, group_id, build, classes, chosen, context[NODE_ID], decimals, modules_of_node())
     )

@@ -35,6 +35,8 @@ from paxos.remote.rpc.rpcs import RPCS
 from paxos.syscalls import has_greenlets
 from paxos.typed._call_limit import CallClock
 from paxos.typed.local_classes import GroupDescription, LocalMachine
+from paxos.typed.local_modules import differing_module
+from paxos.typed.replicated import Replicated
 from paxos.typed.tables._tracker import Tracker
 from paxos.typed.tables._versions import RowSeat
 from paxos.typed.tables.tracking import VersionFacts
@@ -48,18 +50,18 @@ TICK_SECONDS: Final = 1.0
 IDLE_SECONDS: Final = 60.0
 _ASK_SECONDS: Final = 30.0  # for a seat, or for a report
 
-type _Attached = tuple[RowSeat, bytes, int, socket.socket]
+type _Attached = tuple[RowSeat, int, socket.socket, GroupDescription, dict[int, type[Replicated]]]
 
 
 class LocalReader(ReaderUse):
     """Owns what ``attach`` has returned. It has no ``machines`` if this process lacks the classes of the node."""
 
     def __init__(self, attached: _Attached, loop: asyncio.AbstractEventLoop | None) -> None:
-        self.seat, data, board, self.socket = attached
+        self.seat, board, self.socket, node, classes = attached
         self.line, self.key_tracker, self.machines = SeatLine(board, self.socket, loop), Tracker(), {}
         self.facts, self.idle_seconds = VersionFacts(self.key_tracker, self.line.board), 0.0
-        self.description = node = msgspec.json.decode(data, type=GroupDescription)
-        for id_, cls in node.own_classes().items():
+        self.description = node
+        for id_, cls in classes.items():
             machine = LocalMachine(cls, id_, node.contexts(), self.facts.context, self.key_tracker)
             for name in calls_of(cls).accepted_names:
                 self.machines |= {
@@ -101,7 +103,7 @@ def _later(seconds: float, call: Callable[[], object]) -> None:
 
 def _discard(attaching: Future[_Attached]) -> None:
     if attaching.exception() is None:
-        seat, _, board, line = attaching.result()
+        seat, board, line, *_ = attaching.result()
         seat.close()
         line.close()
         os.close(board)
@@ -184,8 +186,14 @@ class LocalReads(LocalReadPath):
         return offers.get(address, "")
 
     async def _attached(self, address: str, offer: str, name: str) -> _Attached:
-        credentials = self.link.dialer.credentials
-        attaching = on_daemon_thread("paxos-attach", lambda: attach(address, offer, credentials, name, 0, _ASK_SECONDS))
+        def run() -> _Attached:
+            seat, data, board, line = attach(address, offer, self.link.dialer.credentials, name, 0, _ASK_SECONDS)
+            node = msgspec.json.decode(data, type=GroupDescription)
+            if module := differing_module(node.modules):  # this reads files, so it must not block the loop
+                logger.info("a node runs the queries of this client, which may have another version of %s", module)
+            return seat, board, line, node, {} if module else node.own_classes()
+
+        attaching = on_daemon_thread("paxos-attach", run)
         try:
             return await asyncio.wrap_future(attaching)
         except asyncio.CancelledError:  # the link has ended

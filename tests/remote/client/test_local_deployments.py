@@ -1,0 +1,106 @@
+"""A worker gets the answer of its node, also if their code differs, or a right is taken away (rule 100)."""
+
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+
+import pytest
+
+from process_cluster import DEADLINE
+from sql_nodes import SqlNodes, environment
+
+pytestmark = [pytest.mark.slow, pytest.mark.processes, pytest.mark.linux_calls]
+
+STATE = """
+import importlib, os, sys, paxos
+from shop.rates import RATE
+EXTRA = importlib.import_module("plug" + "in").EXTRA
+
+class Shop(paxos.Replicated):
+    local_queries = True
+    sales: int = 0
+
+    @paxos.command
+    def sell(self) -> None: ...
+
+    @paxos.query
+    def process(self) -> int:
+        return os.getpid()
+
+    @paxos.query
+    def price(self) -> int:
+        from .later import (
+            fees as own,
+        )
+        import optional
+        return RATE + EXTRA + own.FEE + optional.TIP
+
+    @paxos.query
+    def leave(self) -> None:
+        sys.exit(3)
+"""
+FILES = {
+    "shop/__init__.py": "",
+    "shop/state.py": STATE,
+    "shop/rates.py": "RATE = 1",
+    "shop/later/fees.py": "from shop.tolls import FEE",
+    "shop/tolls.py": "FEE = 10",
+    "shop/web.py": "",
+    "plugin.py": "EXTRA = 100",
+    "optional.py": "TIP = 1000",
+}
+WORKER = """
+import os, sys, paxos, shop.web
+from shop.state import Shop
+with paxos.connect_sync(sys.argv[1], timeout=60) as client:
+    before = client.status().local_reads["other_build"]
+    while not (is_local := client.read(Shop.process()) == os.getpid()):
+        if client.status().local_reads["other_build"] > before:
+            break
+    print(is_local, end=" ")
+"""
+
+
+def write(folder: Path, files: Mapping[str, str | None]) -> None:
+    for name, text in files.items():
+        if text is not None:
+            (folder / name).parent.mkdir(parents=True, exist_ok=True)
+            (folder / name).write_text(text)
+
+
+@pytest.fixture
+def shop(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> Iterator[SqlNodes]:
+    write(code := tmp_path_factory.mktemp("node"), FILES)
+    monkeypatch.setenv("PYTHONPATH", str(code))
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        SqlNodes(Path(folder), "--set=state_machine=shop.state:Shop", size=1) as nodes,
+    ):
+        monkeypatch.delenv("PYTHONPATH")
+        yield nodes
+
+
+def work(nodes: SqlNodes, folder: Path, changes: Mapping[str, str | None], lines: str) -> str:
+    """Runs a worker with changed files. Returns whether it reads locally, and what the ``lines`` then print."""
+    write(folder, {**FILES, **changes})
+    command = [sys.executable, "-c", WORKER + lines, nodes.address(1)]
+    return subprocess.check_output(command, env=environment(folder), text=True, timeout=DEADLINE).strip()
+
+
+@pytest.mark.parametrize(
+    ("changes", "is_local"),
+    [
+        ({"shop/web.py": "TITLE = 'new'"}, True),
+        ({"optional.py": None}, True),
+        ({"shop/rates.py": "RATE = 2"}, False),
+        ({"plugin.py": "EXTRA = 200"}, False),
+        ({"shop/tolls.py": "FEE = 20"}, False),
+    ],
+    ids=["unused", "missing", "imported", "imported by name", "imported later"],
+)
+def test_a_worker_with_another_module_gets_the_answer_of_the_node(
+    shop: SqlNodes, tmp_path: Path, changes: Mapping[str, str | None], is_local: bool
+) -> None:
+    assert work(shop, tmp_path, changes, "    print(client.read(Shop.price()))") == f"{is_local} 1111"
