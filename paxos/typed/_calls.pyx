@@ -25,7 +25,7 @@ from paxos.typed.tables._transaction cimport TableTransaction
 import inspect
 from functools import partial
 
-from paxos.alarm import ends_process, is_from_handler, is_from_signal
+from paxos.alarm import is_from_handler, is_from_signal
 from paxos.typed.codec.call_codec import LACKED
 from paxos.typed.codec.class_codec import withholding
 from paxos.typed.codec.errors import Malformed, MissingResource, Unstorable
@@ -456,7 +456,7 @@ cdef class Answerer:
             if self.is_at_caller and isinstance(error, ImportError):
                 raise VersionRefused("only the node may have this module") from None
             _free_variables(error)
-            if ends_process(error) or isinstance(error, CorruptState):
+            if is_from_signal(error) or isinstance(error, CorruptState):
                 raise
             if (refusal := _refusal(self.transaction, error)) is not None:      # a client then asks another node
                 raise refusal

@@ -104,3 +104,17 @@ def test_a_worker_with_another_module_gets_the_answer_of_the_node(
     shop: SqlNodes, tmp_path: Path, changes: Mapping[str, str | None], is_local: bool
 ) -> None:
     assert work(shop, tmp_path, changes, "    print(client.read(Shop.price()))") == f"{is_local} 1111"
+
+
+LEAVES = """
+    for at_node in False, True:
+        try:
+            client.read(Shop.leave(), with_cursor=at_node)
+        except BaseException as error:
+            print(isinstance(error, SystemExit), error, end=" ")
+    client.execute(Shop.sell())
+"""
+
+
+def test_the_exit_of_a_query_ends_neither_its_worker_nor_its_node(shop: SqlNodes, tmp_path: Path) -> None:
+    assert work(shop, tmp_path, {}, LEAVES) == "True False 3 False 3"
