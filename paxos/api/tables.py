@@ -158,6 +158,8 @@ class _Pages:
     async def _at_moment(self) -> list[Row]:
         tables, reader = self._tables, _reader_of(self._tables._machine_class, self._name)
         encoding, recorded = reader.known
+        if self._stale.pin and self._stale.pin.is_over:  # the user may have lost the right, or the group may be gone
+            await tables._read("count", self._name, consistency="stale")
         call = "page_at", self._name, self._bounds, self._limit, self._moment, encoding, self._last
         page = await tables._find(*call, consistency="linearizable" if self._moment is None else self._stale)
         with suppress(VersionRefused):  # a refusal may have moved the client away from the node with the pin

@@ -60,6 +60,10 @@ cdef class ScanPin:
         self.reader.seat.unpin()
         self.reader.give_back()
 
+    @property
+    def is_over(self):
+        return self.reader.seat.is_over
+
 
 cdef class LocalReadPath:
     """See the stub _local_reads.pyi."""

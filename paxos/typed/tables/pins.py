@@ -22,7 +22,7 @@ _CHECK_SECONDS: Final = 5
 class ScanConsistency(str):
     """The consistency for the pages of one scan that name a moment. A client that reads them itself keeps its ``pin`` here."""
 
-    pin: object = None
+    pin: Any = None
 
 
 @dataclass(slots=True)

@@ -1,5 +1,7 @@
 """A worker gets the answer of its node, also if their code differs, or a right is taken away (rule 100)."""
 
+import os
+import socket
 import subprocess
 import sys
 import tempfile
@@ -8,7 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from process_cluster import DEADLINE
+import local_words
+import paxos
+from local_words import Word, Words
+from ports import free_port
+from process_cluster import DEADLINE, wait_until
 from sql_nodes import SqlNodes, environment
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes, pytest.mark.linux_calls]
@@ -118,3 +124,32 @@ LEAVES = """
 
 def test_the_exit_of_a_query_ends_neither_its_worker_nor_its_node(shop: SqlNodes, tmp_path: Path) -> None:
     assert work(shop, tmp_path, {}, LEAVES) == "True False 3 False 3"
+
+
+def test_a_scan_ends_with_the_right_of_its_own_user(monkeypatch: pytest.MonkeyPatch) -> None:
+    def begun(client: paxos.SyncClient) -> Iterator[paxos.Row]:
+        wait_until(lambda: any([client.read(Words.process()) == os.getpid() for _ in range(20)]), "it has mapped")
+        next(rows := client.tables(Words).scan("words"))
+        return rows
+
+    monkeypatch.setenv("PYTHONPATH", str(Path(local_words.__file__).parent))
+    users, address = "user default on >pw ~* +@all\nuser guest on >pw ~* +@read", f"127.0.0.1:{(port := free_port())}"
+    with tempfile.TemporaryDirectory() as folder:
+        (file := Path(folder, "users.acl")).write_text(users + " +backup")
+        options = "--set=state_machine=local_words:Words", f"--set=serve={address}", f"--set=access.acl_file={file}"
+        with (
+            SqlNodes(Path(folder), *options, size=1),
+            paxos.connect_sync(address, password="pw", timeout=DEADLINE) as owner,
+            paxos.connect_sync(address, user="guest", password="pw", timeout=DEADLINE) as guest,
+            socket.create_connection(("127.0.0.1", port), DEADLINE) as operator,
+            operator.makefile("rb") as replies,
+        ):
+            owner.execute(Words.change({f"{number:04}": Word(number) for number in range(2500)}), timeout=DEADLINE)
+            kept, lost = begun(owner), begun(guest)
+            owner.execute(Words.change({}, clears=True), timeout=DEADLINE)
+            file.write_text(users)
+            operator.sendall(b"*2\r\n$4\r\nAUTH\r\n$2\r\npw\r\n*2\r\n$3\r\nACL\r\n$4\r\nLOAD\r\n")
+            assert [replies.readline(), replies.readline()] == [b"+OK\r\n"] * 2
+            with pytest.raises(paxos.AccessDenied):
+                list(lost)
+            assert len(list(kept)) == 2499
