@@ -23,7 +23,7 @@ def checked_name(what: str, name: object) -> str:
         raise ConfigError(f"{what} {name!r:.300}: use a text of printable characters")
     if (size := len(name.encode())) > MAX_NAME_BYTES:
         raise ConfigError(f"{what} {name[:20]!r}...: its name has {size} bytes; at most {MAX_NAME_BYTES} are possible")
-    return name
+    return str.__str__(name)  # compiled code takes no subclass, such as a StrEnum
 
 
 def format_for(name: str, kind: str) -> int:

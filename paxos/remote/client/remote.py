@@ -323,7 +323,7 @@ class RemoteNode(RemoteGroup):
     def create_group(
         self, done: Completion, name: str, kind: str, voters: Sequence[int] | None, timeout: float
     ) -> None:
-        checked_name("group", name)
+        name = checked_name("group", name)
         if kind:
             checked_name("kind", kind)
 
