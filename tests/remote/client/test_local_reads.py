@@ -230,7 +230,9 @@ def test_a_scan_outlasts_the_idle_time_of_its_group(scene: Scene, monkeypatch: p
     found, rest = begun_scan(scene, Word(0))
     scene.other.execute(Words.change({}, clears=True), timeout=DEADLINE)
     monkeypatch.setattr(local_reads, "IDLE_SECONDS", 0)
-    wait_until(lambda: not scene.client._thread.link.local_reads.groups, "the client has let go of the group")
+    link = scene.client._thread.link
+    assert link is not None
+    wait_until(lambda: not link.local_reads.groups, "the client has let go of the group")
     assert [row.value for row in found] == rest
 
 
