@@ -132,3 +132,23 @@ def test_a_second_open_names_this_process(tmp_path: Path, first: str) -> None:
     else:
         node.close()
     asyncio.run(main())
+
+
+@pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning")
+def test_another_loop_closes_the_client_of_a_closed_loop(tmp_path: Path) -> None:
+    async def connected() -> paxos.Client:
+        return await paxos.connect(given["serve"])
+
+    def sockets() -> int:
+        gc.collect()
+        return sum([each.is_socket() for each in Path("/dev/fd").iterdir()])
+
+    with paxos.SyncNode.open(tmp_path, **(given := with_ports())) as node:
+        node.wait_ready(DEADLINE)
+        client = asyncio.run(connected())
+    before = sockets()
+    for _ in range(2):
+        asyncio.run(client.close())
+    assert sockets() == before - 1
+    del client
+    gc.collect()  # asyncio warns of its open transport

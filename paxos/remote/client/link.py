@@ -242,8 +242,12 @@ class ClientLink:
             self.loop.call_later(TICK_SECONDS, self.when_idle, then)
 
     async def close(self) -> None:
-        """Like ``end``, and waits until the sockets are closed. Raises RuntimeError in another loop."""
+        """Like ``end``, and waits until the sockets are closed. Raises RuntimeError in another loop, if its own lives."""
         if self.leave_if_forked():
+            return
+        if self.loop.is_closed():  # nothing can close the transports any more
+            self.closed = True
+            give_up(self.sockets())
             return
         self.collector.check_loop()
         self.end()
