@@ -97,6 +97,9 @@ class NodeConnection(ClientSession, asyncio.BufferedProtocol):
     def on_identity(self, node: Identity) -> None:
         self.dialer.check_identity(self, node)
 
+    def note_round_trip(self, seconds: float) -> None:
+        self.round_trip = min(self.round_trip, seconds)
+
     def on_busy(self) -> None:
         self.dialer.loop.call_later(TICK_SECONDS, self._tick)
 

@@ -36,7 +36,7 @@ BUSY_REQUESTS: Final = 16
 _AVOID_SECONDS: Final = 10.0  # a node that has failed a group is its last choice for this long
 _AVOID_LEADER_SECONDS: Final = 30.0  # after a refusal or a silence, the client does not go to a leader for this long
 _DETOUR_SECONDS: Final = 0.02  # the round trip to a leader may exceed that to the own node by this much
-_ASK_SECONDS: Final = 1.0  # the timeout of the router's own questions, and the pause after the end of a watch
+_ASK_SECONDS: Final = 1.0  # the timeout of the router's own questions, and the pause after a failed watch
 _STAGGER_SECONDS: Final = 0.3  # after this time, the router tries the next address, while the dialling goes on
 _REDIAL_SECONDS: Final = 0.5  # the pause after a dial that has brought no new connection
 _FIRST_PAUSE_SECONDS, _LONGEST_PAUSE_SECONDS = 0.02, 0.5  # between two rounds of a search; it doubles with each round
@@ -383,6 +383,7 @@ class Router:
     async def _watch(self, route: Route) -> None:
         """Follows the leader that the own node names, for as long as the group is busy and the leader is of use."""
         known: list[Leader | None] = []
+        pause = _ASK_SECONDS
         with suppress(PaxosError):  # the group's calls go to the own node now, and their callers get the reason
             while route.name in self._kept or len(self._kept) < _MOST_ROUTES:
                 self._kept[route.name] = route
@@ -393,19 +394,22 @@ class Router:
                         route.leader_id = leader.node_id
                         for connection in list(self._dialer.connections):
                             connection.check(self._dialer.probes)  # takes the calls back from a former leader
-                        route.leader = await self._reach_leader(leader.node_id, self.own(route.name))
+                        route.leader = await self._reach_leader(leader.node_id, route.name)
                         if route.leader is None:
                             break
-                elif route.leader is None or not route.leader.is_usable or route.requests < BUSY_REQUESTS:
+                elif route.leader is None or not route.leader.is_usable:
+                    break
+                elif route.requests < BUSY_REQUESTS:
+                    pause = 0  # nothing has failed, so the next burst may go to the leader
                     break
                 else:
                     route.requests = min(route.requests - BUSY_REQUESTS, BUSY_REQUESTS)
         route.leader, route.requests = None, 0
-        await asyncio.sleep(_ASK_SECONDS)
+        await asyncio.sleep(pause)
 
-    async def _reach_leader(self, node: int, own: NodeConnection | None) -> NodeConnection | None:
+    async def _reach_leader(self, node: int, name: str) -> NodeConnection | None:
         """Returns a connection to the leader, if it is better than the connection to the own node."""
-        dialer = self._dialer
+        dialer, own = self._dialer, self.own(name)
         has_failed = self._loop.time() < self._bad_leaders.get(node, -math.inf) + _AVOID_LEADER_SECONDS
         if own is None or own.node_id == node or has_failed:
             return None
@@ -420,6 +424,10 @@ class Router:
                 connection.retire()  # other clients may need the connection more
         if (leader := dialer.by_node().get(node)) is None:
             self._bad_leaders[node] = self._loop.time()
+        elif leader.round_trip > own.round_trip + _DETOUR_SECONDS:  # either end may have been busy when it was measured
+            begun = self._loop.time()
+            await self._ask("", "LOCATE", Kind.PINNED, leader, name=name)
+            leader.note_round_trip(self._loop.time() - begun)
         return leader if leader and leader.round_trip <= own.round_trip + _DETOUR_SECONDS else None
 
     # -- dialling

@@ -23,6 +23,8 @@ from paxos.remote.server import handlers
 from paxos.testing import SimCluster
 from ports import free_port
 
+FAR_SECONDS = 0.04
+
 
 class Till(paxos.Replicated):
     emits = int
@@ -50,6 +52,7 @@ class Scene:
     def __init__(self, cluster: SimCluster[Any]) -> None:
         self.cluster = cluster
         self.sent: list[tuple[str, int]] = []  # the name and the node of each call
+        self.far: list[int] = []  # the nodes to which a call takes FAR_SECONDS
 
     async def connect(self) -> None:
         await self.cluster.settle()
@@ -86,7 +89,10 @@ class Scene:
 def simulate(main: Callable[[Scene], Awaitable[None]]) -> None:
     def send(wire: NodeConnection, call: Call) -> None:
         scene.sent.append((call.name, wire.node_id))
-        original(wire, call)
+        if wire.node_id in scene.far:
+            asyncio.get_running_loop().call_later(FAR_SECONDS, original, wire, call)
+        else:
+            original(wire, call)
 
     async def run() -> None:
         await scene.connect()
@@ -125,6 +131,17 @@ def test_only_writes_and_fresh_reads_of_a_busy_client_go_to_the_leader() -> None
     simulate(main)
 
 
+@pytest.mark.parametrize("seconds", [0.5, 1.5, 2.5, 3.5])
+def test_a_burst_goes_to_the_leader_after_a_pause_of_any_length(seconds: float) -> None:
+    async def main(scene: Scene) -> None:
+        await scene.warm_up(scene.client)
+        await asyncio.sleep(seconds)
+        await scene.warm_up(scene.client)
+        assert await scene.nodes_of(scene.client.execute, Till.add()) == [scene.leader]
+
+    simulate(main)
+
+
 def test_a_client_with_one_address_stays_there() -> None:
     async def main(scene: Scene) -> None:
         client = await scene.cluster.connect(scene.own)
@@ -143,11 +160,23 @@ def test_a_client_stays_at_a_better_node(reason: str) -> None:
         else:
             wire = await link.dialer.reach(link.dialer.addresses[2])
             assert wire is not None
-            wire.round_trip = 0.04 * (reason == "far")
+            wire.round_trip, scene.far = (FAR_SECONDS, [scene.leader]) if reason == "far" else (0, [])
             wire.accept(Identity(wire.cluster or "", node_id=wire.node_id, crowded=reason == "crowded"), 0)
         await scene.warm_up(scene.client)
         assert await scene.nodes_of(scene.client.read, Till.get()) == [scene.own]
         assert (scene.leader in link.dialer.by_node()) == (reason == "far")
+
+    simulate(main)
+
+
+def test_a_slow_handshake_does_not_keep_a_client_from_a_near_leader() -> None:
+    async def main(scene: Scene) -> None:
+        dialer = scene.client._link.dialer
+        wire = await dialer.reach(dialer.addresses[2])
+        assert wire is not None
+        wire.round_trip = FAR_SECONDS
+        await scene.warm_up(scene.client)
+        assert await scene.nodes_of(scene.client.execute, Till.add()) == [scene.leader]
 
     simulate(main)
 
