@@ -24,7 +24,7 @@ DATA_SYNC: Final = "F_FULLFSYNC" if sys.platform == "darwin" else "fdatasync"
 #: The maximum length of a Unix socket path, in bytes.
 SOCKET_PATH_BYTES: Final = 107 if sys.platform == "linux" else 103
 _MONOTONIC_CLOCK: Final = getattr(time, "CLOCK_UPTIME_RAW", time.CLOCK_MONOTONIC)  # macOS uses the first
-_BOOT_CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC_RAW)  # macOS uses the second
+BOOT_CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC_RAW)  # macOS uses the second
 
 _TIME_ERROR_CODE: Final = 5  # the result of adjtimex() if the clock is not synchronized
 
@@ -163,7 +163,7 @@ def monotonic() -> float:
 
 def boottime() -> float:
     """Like :func:`monotonic`, but it also counts the time in which the machine was suspended. Leases need that."""
-    return time.clock_gettime(_BOOT_CLOCK)
+    return time.clock_gettime(BOOT_CLOCK)
 
 
 def process_start() -> int:

@@ -10,30 +10,41 @@ An outcome is encoded as at the node, and decoded as by any client. So the calle
 cimport cython
 from libc.stdint cimport int64_t
 from paxos.machine._calls cimport Query
+from paxos.typed.tables._tracker cimport Tracker
+from paxos.typed.tables._versions cimport RowSeat
+from posix.time cimport clock_gettime, timespec
 
 from collections import deque
-from functools import partial
 
 from paxos.alarm import ends_process
 from paxos.errors import NotAvailable, PaxosError
 from paxos.group.tasks._pending import SEEN
-from paxos.group.tasks.completion import Then, complete, complete_raised, complete_with
+from paxos.group.tasks.completion import complete, complete_raised, complete_with
 from paxos.machine.calls import BUILT_IN_MARK, WITHHELD_MARK, Permitted
 from paxos.remote.client.failures import GRACE_SECONDS
 from paxos.remote.client.seat_line import NO_INDEX, WAIT_SECONDS
-from paxos.syscalls import boottime
+from paxos.syscalls import BOOT_CLOCK
 from paxos.typed.tables.pins import ScanConsistency
 
 #: Reads that need not wait let the event loop run after so many seconds.
 cdef double HOLD_SECONDS = 0.001
 #: A larger read would block its worker for long, and only the node can tell whether it fits into a request and a reply.
 cdef Py_ssize_t MOST_QUERIES = 256, MOST_BYTES = 4 << 20
+cdef int CLOCK = BOOT_CLOCK
+
+
+cdef inline double boottime() noexcept:
+    cdef timespec time
+    clock_gettime(CLOCK, &time)
+    return time.tv_sec + time.tv_nsec / 1e9
 
 
 cdef class ReaderUse:
     """See the stub _local_reads.pyi."""
 
-    cdef public object seat, line, key_tracker, facts
+    cdef public RowSeat seat
+    cdef public Tracker key_tracker
+    cdef public object line, facts
     cdef public dict machines
     cdef public bint is_taken, is_used
     cdef bint is_retired
@@ -286,16 +297,23 @@ cdef class LocalRead:
             group.fresh_at = max(<double>group.fresh_at, self.begun)
         self.target.id, self.target.moves = group.id, group.moves
         path.count("local")
-        if self.single:
-            done, answer = Then(self.done, (<Query>self.queries[0]).method.result), outcomes[0]
-        else:
-            done, answer = Then(self.done, partial(_decode_all, self.queries)), outcomes
         if path.loop is None or self.has_waited or self.begun < path.yield_at:
-            complete(done, answer)
+            self.answer(outcomes)
         else:
-            path.loop.call_soon(complete, done, answer)
+            path.loop.call_soon(self.answer, outcomes)
         if self.has_waited or self.begun >= path.yield_at:
             path.yield_at = <double>boottime() + HOLD_SECONDS
+
+    cpdef answer(self, list outcomes):
+        cdef Py_ssize_t at
+        try:
+            for at in range(len(outcomes)):
+                outcomes[at] = (<Query>self.queries[at]).method.result(outcomes[at])
+        except BaseException as error:
+            if ends_process(error):
+                raise
+            return complete_raised(self.done, error)
+        complete(self.done, outcomes[0] if self.single else outcomes)
 
     cdef bint leave(self, str reason) except -1:
         """Gives the read to a node. Returns False."""
@@ -306,7 +324,3 @@ cdef class LocalRead:
         self.path.count(reason)
         self.calls.read(done, self.queries, self.single, self.consistency, self.max_staleness, left, self.machine_id, False, True)
         return False
-
-
-def _decode_all(tuple queries, list outcomes):
-    return [query.method.result(outcome) for query, outcome in zip(queries, outcomes)]
