@@ -76,6 +76,7 @@ class Sharer:
         self.side, self.file = side, tempfile.TemporaryFile()  # noqa: SIM115
         self.file.truncate(BOARD_BYTES)
         self.shared = SharedGroup(side.engine, self.file.fileno())
+        self.shared.allow_delay(True)
         self.version: Version | None = None
         self._readers: list[LocalReader] = []
 

@@ -18,7 +18,7 @@ Waiting subscribers cause no extra messages between the nodes. The group relies 
 """
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
 from paxos.errors import ConfigError, EventsLost, NotAvailable, PaxosError, group_title
@@ -78,6 +78,7 @@ class Publisher:
         "_leadership",
         "_lengths",
         "_log",
+        "_on_feeds",
         "_origin",
         "_reads",
         "_stalled_since",
@@ -104,6 +105,7 @@ class Publisher:
         self.feeds: dict[Feed, int | None] = {}
         #: All ``feeds`` have received their events up to this number.
         self.number = 0
+        self._on_feeds: Callable[[], object] | None = None
         #: Rises every second, unless the applying thread is blocked.
         self.checks = 0
         self._by_prefix: dict[bytes, dict[Feed, int | None]] = {}
@@ -296,9 +298,15 @@ class Publisher:
         feed.detach(error)
 
     def update_wakeup_delay(self) -> None:
-        """Lets a follower apply instances to an on-disk state in larger batches, unless that would delay a subscriber."""
+        """Lets a follower apply instances in larger batches, unless that would delay a subscriber."""
         if self._applier.marked is not None:
             self._engine.deliver_to_disk(not self.feeds)
+        elif self._on_feeds is not None:
+            self._on_feeds()
+
+    def watch_feeds(self, call: Callable[[], object]) -> None:
+        """Calls ``call`` when the first feed has come, and when the last one has left."""
+        self._on_feeds = call
 
     # -- new events
 

@@ -19,6 +19,7 @@ from paxos.native.protocol._codec cimport crc32c, value_check, value_copy
 from paxos.native.engine._queues cimport EVENT_AHEAD, queues_chosen, queues_event, queues_have_space
 from paxos.native.engine._state cimport PEER_BACKLOG_BYTES, TAIL_VALUES, ReadJob
 from paxos.native.protocol._links cimport LANE_BULK
+from paxos.native.protocol._replica cimport ROLE_LEADER
 from paxos.native.log._segment_pool cimport pool_no_space
 from paxos.native.log._log_writer cimport index_chain, index_get, store_read
 from paxos.native.protocol._types cimport (
@@ -101,9 +102,11 @@ cdef bint has_own_chunk(const Host *h, const Value *value) noexcept nogil:
 cdef bint awaited(const HostedGroup *g, uint64_t instance) noexcept nogil:
     """Returns whether a proposal or a read at this node may be waiting for an instance that was chosen just now.
 
-    Reads under a lease bypass the engine, so the result is always True while this node holds the lease.
+    Reads under a lease bypass the engine, so the result is True while this node holds the lease. The exception is a patient
+    follower with workers. A read of its Python fetches the instances itself; see tell_lease.
     """
-    return g.replica.pending_first < g.replica.pending_end or instance < g.read_index or g.leased
+    cdef bint may_read = g.leased and not (g.patient and g.sharing != NULL and g.replica.role != ROLE_LEADER)
+    return g.replica.pending_first < g.replica.pending_end or instance < g.read_index or may_read
 
 
 cdef void cache_chosen(Host *h, HostedGroup *g, uint64_t instance, Value *value) noexcept nogil:

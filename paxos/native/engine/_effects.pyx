@@ -27,7 +27,7 @@ from paxos.native.engine._chosen_cache cimport cache_chosen, cache_jump
 from paxos.native.protocol._lease_shares cimport shares_lease
 from paxos.native.protocol._membership cimport membership_index, membership_size, membership_write
 from paxos.native.engine._state cimport HeldSend, ReadJob, group_of, may_stand, shows_life
-from paxos.native.protocol._replica cimport Replica
+from paxos.native.protocol._replica cimport ROLE_LEADER, Replica
 from paxos.native.protocol._requests cimport requests_note_given
 from paxos.native.log._log_writer cimport highs_note, index_set, index_set_chain
 from paxos.native.protocol._types cimport (
@@ -249,7 +249,11 @@ cdef void tell_lease(Host *h, HostedGroup *g) noexcept nogil:
     cdef int64_t until = shares_lease(g.replica, &need)
     g.leased = until != 0
     # Without marks, a reader cannot tell what an open instance changes. It asks for a read index meanwhile (rule 96).
-    queues_lease(&h.queues, g.id, g.replica.chosen, until if need == g.replica.chosen else 0)
+    cdef int64_t own_until = until if need == g.replica.chosen else 0
+    # A patient follower does not wake Python for an instance. So a read may need it only when drain() can get it (round_end).
+    if g.patient and g.sharing != NULL and g.replica.role != ROLE_LEADER and (h.queues.fresh_count or g.cursor < need):
+        own_until = 0
+    queues_lease(&h.queues, g.id, g.replica.chosen, own_until)
     if g.sharing != NULL:
         h.sharing.lease(g, need, until)
 

@@ -767,6 +767,10 @@ cdef void round_end(Host *h) noexcept nogil:
             tell_lease(h, g)        # the lease may have been extended
     publish_links(h)
     publish(h, blocked)
+    for k in range(h.busy_count if h.sharing != NULL else 0):
+        g = h.busy[k]
+        if g.leased and g.patient and g.replica != NULL:
+            tell_lease(h, g)        # Python can get the new instances now
     if not h.writing_since:         # the health checks must notice a write that hangs
         shared_set(&h.timings.round_at, h.now)
     shared_set(&h.timings.stuck_since, h.stuck_since)

@@ -19,5 +19,7 @@ class SharedGroup:
         """Call this after workers can see a version with so many instances. None: they can see no version."""
     def wake(self) -> None:
         """Makes the engine look at the seats. A real engine notices their messages by itself."""
+    def allow_delay(self, allowed: bool) -> None:
+        """Lets a follower delay the delivery of values by 20 ms instead of 2 ms, unless a call or a seat waits for them."""
     def close(self) -> None:
         """Ends all seats, and the lease on the board. So does the end of the group or of the engine."""

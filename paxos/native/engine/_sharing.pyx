@@ -54,7 +54,7 @@ cdef enum:
     FAR_NS = 1500000                # with more slack, which is three round trips, a question does not wait for the one before
 
 cdef enum Request:                  # Order.node
-    START, ADD_SEAT, LOOK, END
+    START, ADD_SEAT, LOOK, DELAY, END
 
 BOARD_BYTES = sizeof(Board)
 
@@ -208,8 +208,14 @@ cdef void _pump(Host *h, HostedGroup *g) noexcept nogil:
         replica_read(g.replica, h.now, g.own_token)
 
 
+cdef void _delay(Host *h, HostedGroup *g, bint allowed) noexcept nogil:
+    if not g.has_marks:             # otherwise ORDER_MARKS decides
+        g.patient, h.queues.wake_due = allowed, h.now
+
+
 cdef void _end(Host *h, HostedGroup *g) noexcept nogil:
     cdef Sharing *s = _sharing(g)
+    _delay(h, g, False)
     _lease(g, 0, 0)
     while s.seats != NULL:
         _remove(h, s.seats)
@@ -244,6 +250,8 @@ cdef void _order(Host *h, const Order *o) noexcept nogil:
         return
     if o.node == ADD_SEAT:
         _add_seat(h, g, <int>o.instance)
+    elif o.node == DELAY:
+        _delay(h, g, o.instance != 0)
     elif o.node == END:
         _end(h, g)
     busy_wake(h, g)
@@ -305,6 +313,9 @@ cdef class SharedGroup:
 
     def wake(self):
         self.order(LOOK, 0)
+
+    def allow_delay(self, bint allowed):
+        self.order(DELAY, allowed)
 
     def close(self):
         self.order(END, 0)

@@ -238,7 +238,10 @@ class SharedRows:
         self.users: set[tuple[User, bytes]] = set()
         self._published: tuple[int, int, bytes] | None = None
         self._is_moving, self._idle_seconds = False, 0
+        self._answered, self._is_unread = -1, False  # the node's count of queries, and whether a second has added none
+        self._delays = False
         group.state.watch(lambda _: self.retire())
+        group.publisher.watch_feeds(self._update_delay)
 
     def open(self, capacity: int) -> Arena:
         with ExitStack() as undo:
@@ -249,7 +252,7 @@ class SharedRows:
             seal(rows, writes=True)
             seal(board, writes=True)
             self.arena, self.versions, self._close = arena, RowVersions(arena, self.states), undo.pop_all().close
-        self._is_moving, self._idle_seconds = True, 0
+        self._is_moving, self._idle_seconds, self._delays = True, 0, False
         self.group.engine.poke()
         return arena
 
@@ -313,7 +316,16 @@ class SharedRows:
             self.group.engine.poke()  # for the next step
         return is_done
 
+    def _update_delay(self) -> None:
+        """A run of instances costs far less than the same ones singly. Workers heed the marks, so they need not wait for it."""
+        delays = self._is_unread and bool(self.seats) and not self.group.publisher.feeds
+        if self.versions is not None and delays != self._delays:
+            self._delays = delays
+            self.board.allow_delay(delays)
+
     def tick(self) -> None:
+        self._is_unread, self._answered = self._answered == self.group.reads.answered, self.group.reads.answered
+        self._update_delay()
         if self.versions is not None and self.arena is not None:
             self.versions.beat()
             self._idle_seconds = 0 if self.seats else self._idle_seconds + 1

@@ -6,7 +6,9 @@ import random
 import re
 import select
 import struct
+import tempfile
 import time
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 
@@ -17,7 +19,9 @@ import paxos
 from engines import HOUR_NS, Engines, MakeEngines
 from nodes import DEADLINE, Journal, cluster
 from paxos.group.checks.checksum_vote import ChecksumVote
+from paxos.group.members.leadership import LEASE_SHARED
 from paxos.group.tasks.messages import AskResults, ResultChecksums
+from paxos.native.engine._sharing import BOARD_BYTES, SharedGroup
 from paxos.native.engine.engine_events import PeerMessage, ReadAnswer
 from paxos.native.network._engine import Engine
 from paxos.native.protocol._codec import checksum
@@ -107,6 +111,40 @@ def test_a_patient_follower_wakes_later_but_not_for_its_own_values(make_engines:
     for at, node in (other, other), (other, leader):
         c.until(lambda at=at, node=node: all(wakes_for_a_value(c, at, node) for _ in range(4)))
     c.running[other].group(0).deliver_to_disk(False)
+    c.until(lambda: all(wakes_for_a_value(c, leader, other) for _ in range(4)))
+
+
+@pytest.mark.parametrize("lease_ns", [0, 10**9 + LEASE_SHARED], ids=["no lease", "shared lease"])
+def test_a_follower_with_workers_wakes_later_unless_somebody_waits(make_engines: MakeEngines, lease_ns: int) -> None:
+    c, leader = started(make_engines, 3, wake_every_ns=50_000_000)
+    other = leader % 3 + 1
+    engine = c.running[other]
+    if lease_ns:
+        c.running[leader].group(0).set_lease(lease_ns)
+        c.until(lambda: engine.group(0).lease() >= 0)
+
+    def wakes_for_a_seat() -> bool:
+        if wakes_for_a_value(c, leader, other, 0):
+            return False
+        line.send(struct.pack("<qq", 0, engine.group(0).status().chosen))
+        return bool(select.select([engine], [], [], 0.1)[0])
+
+    with tempfile.TemporaryFile() as file:
+        file.truncate(BOARD_BYTES)
+        with closing(SharedGroup(engine.group(0), file.fileno())) as shared, shared.add_seat() as line:
+            shared.allow_delay(True)
+            # A read under the lease needs the instance, and gets it from drain().
+            c.until(
+                lambda: (
+                    not wakes_for_a_value(c, leader, other, 0.2)
+                    and engine.group(0).lease() == (engine.group(0).status().chosen if lease_ns else -1)
+                )
+            )
+            c.until(lambda: all(wakes_for_a_value(c, other, other) for _ in range(4)))
+            c.until(wakes_for_a_seat)
+            shared.allow_delay(False)
+            c.until(lambda: all(wakes_for_a_value(c, leader, other) for _ in range(4)))
+            shared.allow_delay(True)
     c.until(lambda: all(wakes_for_a_value(c, leader, other) for _ in range(4)))
 
 
