@@ -145,7 +145,7 @@ cdef class ClientSession(ProcessBound):
     cdef readonly double heard_at
     cdef public double round_trip
     cdef public object writer
-    cdef object clock, parser, buffer
+    cdef object clock, buffer, feed, next_reply, has_data
     cdef double patience
     cdef Py_ssize_t number              # of the newest call
     cdef list unflushed                 # the requests that `flush` will write
@@ -160,7 +160,8 @@ cdef class ClientSession(ProcessBound):
     def __init__(self, str address, clock, double patience=0):
         self.address, self.clock, self.patience, self.end_reason, self.node_id = address, clock, patience, "", 0
         self.calls, self.queued, self.window_bytes, self.unflushed, self.moves = {}, {}, {}, [], 0
-        self.parser, self.buffer = hiredis.Reader(replyError=decode_error), memoryview(bytearray(RECEIVE_BYTES))
+        parser, self.buffer = hiredis.Reader(replyError=decode_error), memoryview(bytearray(RECEIVE_BYTES))
+        self.feed, self.next_reply, self.has_data = parser.feed, parser.gets, parser.has_data
         self.heard_at = self.received_at = self.progress_at = -INFINITY
         self.probed_at = INFINITY
 
@@ -257,14 +258,14 @@ cdef class ClientSession(ProcessBound):
     def buffer_updated(self, Py_ssize_t nbytes):
         cdef double now = self.clock(), earlier = self.received_at
         self.heard_at = self.received_at = now
-        self.parser.feed(self.buffer, 0, nbytes)
+        self.feed(self.buffer, 0, nbytes)
         while self.open:
             try:
-                reply = self.parser.gets()
+                reply = self.next_reply()
             except (hiredis.ProtocolError, TypeError, MemoryError) as error:    # also for a list as a key, or a huge length
                 reply = error
             if reply is False:
-                if self.parser.has_data():      # a large reply is arriving
+                if self.has_data():      # a large reply is arriving
                     self.progress_at = now
                 break
             if type(reply) is int:
@@ -287,7 +288,7 @@ cdef class ClientSession(ProcessBound):
                     self.on_identity(Identity.of(reply[1]))
                 except PaxosError as error:
                     self.end(str(error))
-            if not self.parser.has_data():
+            if not self.has_data():
                 break
         if self.queued:
             self.send_queued(now)
@@ -297,7 +298,7 @@ cdef class ClientSession(ProcessBound):
     cdef receive_answer(self, Call call, list reply, double now):
         answer, route = reply[1], call.route
         ClientSession.take(self, call)
-        if len(reply) > 3 and not call.group.id and call.group.name:
+        if len(reply) > 3 and reply[3] and not call.group.id and call.group.name:
             call.group.id = reply[3]
         if len(reply) > 4 and route is not None:
             position = self.moves, reply[3], reply[4]
