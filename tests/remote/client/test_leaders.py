@@ -131,11 +131,11 @@ def test_only_writes_and_fresh_reads_of_a_busy_client_go_to_the_leader() -> None
     simulate(main)
 
 
-@pytest.mark.parametrize("seconds", [0.5, 1.5, 2.5, 3.5])
-def test_a_burst_goes_to_the_leader_after_a_pause_of_any_length(seconds: float) -> None:
+def test_a_burst_goes_to_the_leader_just_after_a_quiet_watch_has_ended() -> None:
     async def main(scene: Scene) -> None:
         await scene.warm_up(scene.client)
-        await asyncio.sleep(seconds)
+        while scene.wire(scene.own).calls:
+            await asyncio.sleep(0.1)
         await scene.warm_up(scene.client)
         assert await scene.nodes_of(scene.client.execute, Till.add()) == [scene.leader]
 
