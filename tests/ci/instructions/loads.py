@@ -140,9 +140,10 @@ RUNS = [
 
 
 async def make_calls(
-    group: paxos.Group, load: Load, callers: int, counting: AbstractContextManager[object], end: Callable[[], object]
+    group: paxos.Group, run: Run, counting: AbstractContextManager[object], end: Callable[[], object]
 ) -> None:
     """Counts the middle of a steady load. Before it, buffers grow and the interpreter specializes its code."""
+    load, callers = LOADS[run.load], run.callers
     rounds = CALLS_BY_CALLERS[callers] // callers
     keys = itertools.cycle([number * 389 % ROW_COUNT for number in range(ROW_COUNT)])
     rows = itertools.cycle([load.row(number) for number in range(ROW_COUNT + 2)])
@@ -169,7 +170,10 @@ async def make_calls(
     caller: Callable[[int], Awaitable[None]] = {"propose": propose, "execute": execute, "keyed": keyed, "read": read}[
         load.call
     ]
-    others = [asyncio.create_task(caller(2 * rounds + 1)) for _ in range(callers - 1)]
+    # The others send each call before this task does, so one more round of their sending belongs into the count. But a node
+    # that answers a client in two parts would also run that round before the count ends.
+    further = 0 if load.at_client and run.side == "leader" else 1
+    others = [asyncio.create_task(caller(2 * rounds + further)) for _ in range(callers - 1)]
     await asyncio.sleep(0)  # so this task is the last caller of each round
     await caller(rounds)
     with counting:
@@ -235,7 +239,7 @@ def play(run: Run, counted: Counted, end: Callable[[], object] = lambda: None) -
             counting = patch.object(cluster.loop._selector, "select", lambda timeout: counted(partial(select, timeout)))
         else:
             counting = counting_callbacks(lambda handle: handle._context.get(RUNNING) in threads, counted)
-        cluster.run(make_calls(group, load, run.callers, counting, end))
+        cluster.run(make_calls(group, run, counting, end))
 
 
 def count_instructions(library: str) -> None:
