@@ -1,9 +1,12 @@
 """Keys live for a day while their table has room (rule 39)."""
 
+from typing import Any
+
 import pytest
 
 import paxos
 from nodes import Journal
+from paxos.node.calls.attempts import NodeWrite
 from paxos.recipes import Counter
 from paxos.testing import SimCluster
 
@@ -57,6 +60,25 @@ def test_a_lifetime_that_was_set_is_exact_also_after_a_restart(seconds: int) -> 
         assert await node.execute(Counter.add("runs", 1), key="job") == 1
         await skip(sim, 1.02 * seconds)
         assert await node.execute(Counter.add("runs", 1), key="job") == 2
+
+    with SimCluster(Counter, nodes=1, seed=1) as sim:
+        sim.run(main())
+
+
+def test_a_write_goes_on_if_each_answer_takes_over_half_a_lifetime(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The node asks for the time of a quiet group only once, although the answer is as old as the time before it."""
+    noted = NodeWrite.noted
+
+    async def late(write: NodeWrite, answer: Any, proposed_at: int) -> Any:
+        await write.pause(35)
+        return await noted(write, answer, proposed_at)
+
+    async def main() -> None:
+        await sim.node(1).wait_ready()
+        await sim.node(1).admin.set_key_lifetime(60)
+        await skip(sim, 100)
+        monkeypatch.setattr(NodeWrite, "noted", late)
+        assert await sim.node(1).execute(Counter.add("runs", 1), key="job", timeout=80) == 1
 
     with SimCluster(Counter, nodes=1, seed=1) as sim:
         sim.run(main())

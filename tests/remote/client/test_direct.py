@@ -4,6 +4,7 @@ import contextlib
 import math
 import os
 import signal
+import socket
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -209,6 +210,16 @@ def test_a_line_sends_the_password_only_after_the_tag_of_its_node(tmp_path: Path
             line.connect().send(None)
         assert ("AUTH" in [each.args[0].name for each in line.exchange.call_args_list]) == is_right
         line.end()
+
+
+def test_a_line_gives_up_a_node_that_accepts_no_connection(pair: Pair, tmp_path: Path) -> None:
+    (path := tmp_path / "1").unlink()
+    with socket.socket(socket.AF_UNIX) as listener, socket.socket(socket.AF_UNIX) as fills_the_backlog:
+        listener.bind(str(path))
+        listener.listen(0)
+        fills_the_backlog.connect(str(path))
+        with pytest.raises(BlockingIOError):
+            direct.Line(pair.link, pair.line.beside, print).connect().send(None)
 
 
 def test_a_line_ends_with_the_connection_of_the_link(pair: Pair) -> None:

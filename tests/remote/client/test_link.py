@@ -141,6 +141,12 @@ def test_a_link_with_patience_waits_longer_but_tries_each_address_once(
         assert outcome(done) == expected
 
 
+def test_a_connection_that_opens_after_the_end_of_its_link_is_closed(net: Net) -> None:
+    (link := net.connect()).end()
+    assert net.run_until_complete(link.dialer.reach("a:1")) is None
+    assert [socket.open for socket in net.sockets] == [False]
+
+
 def test_a_link_that_reaches_no_node_is_closed(net: Net) -> None:
     link, net.handshake = net.connect(), 60
     with pytest.raises(NotAvailable):
