@@ -397,7 +397,7 @@ class _Claim(Handle):
         self._id = self._runner.new_id()
         self._number, self._asked = 0, 0.0  # the number of the last `acquire`, and a time before it was sent
         self._unsure = False  # whether an `acquire` may still be in flight
-        self._has_left = False
+        self._has_left = self._is_released = False
         self._ended = self._runner.flag()  # ends the renewals. They go on while the release waits for cancelled writes
         self._lost = False
         self._process = os.getpid()
@@ -419,6 +419,10 @@ class _Claim(Handle):
         if self._now() >= self.sure or self._process != os.getpid():
             self._lost = True
         return not self._lost
+
+    def has_lapsed(self) -> bool:
+        """Returns whether the lease has run out, in the block or while the release waits. Thread-safe."""
+        return not (self._is_released or self._lasts())
 
     def seconds_until_check(self) -> float:
         return min(self.sure - self._now(), WATCH_SECONDS)
@@ -576,6 +580,7 @@ class _Claim(Handle):
     async def _send_release(self, timeout: float) -> int | None:
         self._has_left, self._timeout = True, timeout
         token = await self._execute(Lock.release(self._terms.name, self._id, self._unsure))
+        self._is_released = True
         self._ended.set()
         return token
 
@@ -744,10 +749,10 @@ class _Guard:
         self._cancelled = False
         self._timer = task.get_loop().call_later(claim.seconds_until_check(), self._check)
         claim.on_loss(self._check)
-        LEASES.set((*LEASES.get(), self._has_cancelled))
+        LEASES.set((*LEASES.get(), self._is_lost))
 
-    def _has_cancelled(self) -> bool:
-        return self._cancelled
+    def _is_lost(self) -> bool:
+        return self._cancelled or self._claim.has_lapsed()
 
     def _check(self) -> None:
         self._timer.cancel()
@@ -760,5 +765,5 @@ class _Guard:
         """Disarms the guard. Returns True if this guard, and nobody else, has cancelled the task."""
         self._timer.cancel()
         self._claim.on_loss(None)
-        LEASES.set(tuple(each for each in LEASES.get() if each != self._has_cancelled))
+        LEASES.set(tuple(each for each in LEASES.get() if each != self._is_lost))
         return self._cancelled and self._task.uncancel() <= self._earlier

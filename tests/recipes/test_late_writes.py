@@ -87,12 +87,13 @@ def test_the_write_of_a_stopped_job_is_not_repeated(name: str, write: Write) -> 
 
 
 @writes
-def test_the_write_of_a_lost_lock_is_not_repeated(write: Write) -> None:
+@pytest.mark.parametrize("patience", [None, 0.2], ids=["in the block", "during the release"])
+def test_the_write_of_a_lost_lock_is_not_repeated(write: Write, patience: float | None) -> None:
     async def main() -> None:
         await write(sim.node(1), "warm")
         own, other, _ = sorted(NODES, key=lambda each: sim.node(each) is not sim.leader())
-        with pytest.raises(LockLost):  # noqa: PT012
-            async with Lock.on(sim.node(own), "door"):
+        with pytest.raises(LockLost if patience is None else TimeoutError):  # noqa: PT012
+            async with Lock.on(sim.node(own), "door"), asyncio.timeout(patience):
                 cut_off(sim, own)
                 await write(sim.node(own), "old")
         async with Lock.on(sim.node(other), "door"):
@@ -100,6 +101,29 @@ def test_the_write_of_a_lost_lock_is_not_repeated(write: Write) -> None:
             sim.heal()
             await asyncio.sleep(5)
         assert await sim.node(own).read(Diary.text()) == "warm new"
+
+    with SimCluster(Diary, seed=1, tuning=TUNING) as sim:
+        sim.run(main())
+
+
+def test_a_task_that_outlives_its_block_keeps_the_order_of_its_writes() -> None:
+    """The lock was released, so the end of its last lease is no loss."""
+
+    async def work(own: int) -> None:
+        await asyncio.sleep(15)
+        cut_off(sim, own)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(sim.node(own).execute(Diary.add("old")), 0.2)
+        asyncio.get_running_loop().call_later(8, sim.heal)
+        await sim.node(own).execute(Diary.add("new"))
+
+    async def main() -> None:
+        await sim.node(1).execute(Diary.add("warm"))
+        own = next(each for each in NODES if sim.node(each) is sim.leader())
+        async with Lock.on(sim.node(own), "door"):
+            task = asyncio.create_task(work(own))
+        await task
+        assert await sim.node(own).read(Diary.text()) == "warm old new"
 
     with SimCluster(Diary, seed=1, tuning=TUNING) as sim:
         sim.run(main())
