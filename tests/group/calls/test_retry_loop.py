@@ -227,3 +227,17 @@ def test_a_cancelled_key_in_doubt_stays_in_the_batch_for_which_later_writes_wait
     script = Script(OutcomeUnknown(), some(b"a", NotRun(), NotRun()), ECHO, ECHO, letters=b"abc", has_keys=True)
     script.cancelled_in_flight = [1]
     assert (script.run(), script.sent("values")) == ([b"a", b"c"], [b"abc", b"abc", b"c", b"b"])
+
+
+def test_only_the_unordered_calls_of_a_batch_pass_a_cancelled_write(monkeypatch: pytest.MonkeyPatch) -> None:
+    class Renewing:
+        _paxos_unordered = (b"b",)
+
+    monkeypatch.setattr(Played, "owners", lambda _: [Renewing])
+    script, cancelled = Script(ECHO, ECHO, letters=b"abc"), Future[Any]()
+    cancelled.cancel()
+    script.numbers.hold(ticket := Ticket(), [cancelled], "")
+    Played(script).start()
+    assert script.sent("values") == [b"b"]
+    script.numbers.close(ticket)
+    assert (script.sent("values"), [each.result(0) for each in script.completions]) == ([b"b", b"ac"], script.values)
