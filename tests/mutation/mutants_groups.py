@@ -172,8 +172,8 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "slow-query-circles",
         "92: a slow query blocks one node after the other",
         "remote/client/failures.py",
-        "_NEXT, _WAIT, _WAIT, _MOVE, _NEXT),\n    Kind.LEFT",
-        "_NEXT, _BOTH, _WAIT, _MOVE, _NEXT),\n    Kind.LEFT",
+        "_NEXT, _WAIT, _NEXT, _MOVE, _NEXT),\n    Kind.LEFT",
+        "_NEXT, _BOTH, _NEXT, _MOVE, _NEXT),\n    Kind.LEFT",
         hunt="test remote/client/test_link.py::test_a_slow_query_reaches_two_nodes_and_the_first_answer_counts",
     ),
     Mutant(
