@@ -182,6 +182,9 @@ def raised(error: BaseException, codec: ClassCodec) -> bytes:
 
 def raised_by_query(error: BaseException, codec: ClassCodec) -> bytes:
     """Like :func:`raised`, for the query of a client."""
+    if isinstance(error, SystemExit):  # the caller would get a BaseException, which `except Exception` lets pass
+        text = f"the query has called sys.exit({_safe_repr(error.code)})"
+        error = RuntimeError(text).with_traceback(error.__traceback__)
     return _bounded_exception(_RAISED, error, codec, _LARGEST_ERROR_BYTES, 1000)
 
 

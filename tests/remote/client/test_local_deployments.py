@@ -116,14 +116,14 @@ LEAVES = """
     for at_node in False, True:
         try:
             client.read(Shop.leave(), with_cursor=at_node)
-        except BaseException as error:
-            print(isinstance(error, SystemExit), error, end=" ")
+        except RuntimeError as error:
+            print("sys.exit(3)" in str(error), end=" ")
     client.execute(Shop.sell())
 """
 
 
 def test_the_exit_of_a_query_ends_neither_its_worker_nor_its_node(shop: SqlNodes, tmp_path: Path) -> None:
-    assert work(shop, tmp_path, {}, LEAVES) == "True False 3 False 3"
+    assert work(shop, tmp_path, {}, LEAVES) == "True True True"
 
 
 def test_a_scan_ends_with_the_right_of_its_own_user(monkeypatch: pytest.MonkeyPatch) -> None:
