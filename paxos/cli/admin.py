@@ -51,7 +51,7 @@ RISK: Final = "nodes of the group that are only cut off may still answer reads, 
 
 @click.group("admin", cls=Commands)
 def command() -> None:
-    """Make checkpoints, set leases, upgrade, repair and drop groups and old data."""
+    """Checkpoint, upgrade, repair or drop groups, and set leases."""
 
 
 command.add_command(admin_drop_data.command)
@@ -405,9 +405,10 @@ Examples:
 @click.option("--group", metavar="NAME", default="", help="The group.  [default: the main state machine]")
 @at_option
 def lease(seconds: float | None, shared: bool, group: str, at: Target) -> None:
-    """Show the length of a group's leases, or set it at the group's leader.
+    """Show or set the length of a group's leases.
 
-    0 switches leases off. A read by lease needs no message, but trusts the rate of the clocks. See `paxos help reads-and-time`.
+    Set it at the group's leader. 0 switches leases off.
+    A read by lease needs no message, but trusts the rate of the clocks. See `paxos help reads-and-time`.
     """
     if shared and seconds is None:
         raise click.UsageError("--shared needs SECONDS, for example: paxos admin lease 0.5 --shared")

@@ -130,7 +130,11 @@ KEYED = replace(ONE, key="k", outcomes=[OutcomeUnknown()])
         (Notes([KEYED], [("k", True)]), [], "applied=True"),
         (Notes([DECLINED]), [1], "not undone"),
         (Notes([DECLINED], [("k", False)]), [], "applied=False"),
-        (Notes([replace(DECLINED, outcomes=[Declined("1 0"), Declined("1 1")]), TWO]), [2], "not that of the execution"),
+        (
+            Notes([replace(DECLINED, outcomes=[Declined("1 0"), Declined("1 1")]), TWO]),
+            [2],
+            "not that of the execution",
+        ),
         (Notes([replace(DECLINED, outcomes=[Declined("1 1")])]), [], "shows 1 entries"),
     ],
 )

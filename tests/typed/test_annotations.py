@@ -8,7 +8,7 @@ from urllib.parse import urldefrag, urlparse, urlsplit
 
 import pytest
 
-from paxos.recipes.leader import _check_job
+from paxos.recipes.leader import _takes_group
 from paxos.typed.codec._objects import attributes
 from paxos.typed.releases.schema import declarations_of
 
@@ -112,7 +112,7 @@ def test_annotations_are_not_evaluated_without_need(load: Load, source: str) -> 
 
 
 def test_the_annotations_of_a_job_are_not_evaluated(load: Load) -> None:
-    _check_job(load("async def job(token: Absent): ...").job, False)
+    assert not _takes_group(load("async def job(token: Absent): ...").job, False)
 
 
 # -- aliases and type parameters

@@ -76,7 +76,7 @@ class Seats:
         self._arenas: WeakSet[Arena] = WeakSet()
         self._process, self._steps = ProcessBound(), 0
         #: For workers that have reached this node by TCP, ``bind_beside`` makes this the name of a socket, and its key.
-        self.offer, self.key = "paxos at its socket", os.urandom(16).hex().encode()
+        self.offer, self.key = "at its own socket", os.urandom(16).hex().encode()
         self._offered: socket.socket | None = None
         read_sources()
         runtime.call_after_turns(self._publish)

@@ -19,8 +19,6 @@ from paxos.node.status.overview import take_overview
 from paxos.testing import SimCluster
 from process_cluster import wait_until
 
-pytestmark = pytest.mark.slow
-
 
 async def shown(sim: SimCluster, name: str) -> tuple[str, int, int, bool] | None:
     """Returns a limit of node 1, as node 2 shows it. Its alarm and the health must agree with it."""

@@ -289,6 +289,7 @@ async def test_a_backup_ends_with_its_connection_its_task_and_its_client(tmp_pat
 
 def test_the_page_on_the_protocol_has_each_rpc() -> None:
     page = (TOP / "docs/internals/client-protocol.md").read_text().replace("`", "")
+    page = page.partition("## Calls without values")[2]
     rows = [[cell.strip() for cell in line.split("|")[1:-1]] for line in page.splitlines() if line.startswith("|")][2:]
     where = {
         rpcs.RpcEffect.NONE: "again",
