@@ -54,6 +54,14 @@ async def _may_open(
     return request.result()
 
 
+async def _outlast(work: asyncio.Future[None]) -> None:
+    """Ends after ``work``, even if it is cancelled. As a task, it makes ``asyncio.run`` wait for a thread."""
+    while not work.done():
+        with suppress(asyncio.CancelledError):
+            await asyncio.wait([work])
+    work.exception()  # the caller may be gone, and asyncio would log an error that nobody has seen
+
+
 def _discard(engine: Engine, runtime: NodeRuntime) -> None:
     """Ends a node that was never returned to a caller."""
     runtime.refuse_calls()
@@ -198,12 +206,14 @@ class Node(FirstGroup, AnyNode):
                 )
             )
 
+        work = in_thread(opening)
         try:
-            await in_thread(opening)
+            await asyncio.wait([asyncio.Task(_outlast(work), loop=loop, eager_start=True)])
         except asyncio.CancelledError:
             # The thread continues to open the node. The node must not keep running, because no caller could close it.
             opened.add_done_callback(lambda late: _discard(*late.result()))
             raise
+        work.result()
         engine, runtime = opened.result()
         try:
             node = cls(engine, runtime, loop)
