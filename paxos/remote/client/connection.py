@@ -21,7 +21,7 @@ from paxos.remote.client._session import NO_TLS, Call, ClientSession
 from paxos.remote.client.failures import GRACE_SECONDS, Failure, Kind
 from paxos.remote.client.handles import Arg, TargetGroup
 from paxos.remote.client.names import HostName
-from paxos.remote.rpc.addresses import objection_to, parse_endpoint
+from paxos.remote.rpc.addresses import break_cycles, objection_to, parse_endpoint
 from paxos.remote.rpc.cluster_identity import ClusterIdentity, Identity, node_tag
 from paxos.remote.rpc.replies import VERSION
 from paxos.remote.rpc.tls_contexts import reason_of
@@ -60,6 +60,7 @@ class NodeConnection(ClientSession, asyncio.BufferedProtocol):
     """A session on a transport of asyncio."""
 
     transport: Any = None
+    _plain: Any = None  # the same, or the transport below TLS
 
     def __init__(self, dialer: Dialer, address: str) -> None:
         super().__init__(address, dialer.loop.time, dialer.step_timeout)
@@ -67,6 +68,7 @@ class NodeConnection(ClientSession, asyncio.BufferedProtocol):
 
     def connection_made(self, transport: Any) -> None:
         self.transport, self.dialer.connections[self] = transport, None
+        self._plain = self._plain or transport
         self.begin(transport)
         if not self.dialer.owner.opened():
             self.end()
@@ -74,6 +76,7 @@ class NodeConnection(ClientSession, asyncio.BufferedProtocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self.dialer.connections.pop(self, None)
         self.lose("the node has closed it" if exc is None else str(exc))
+        break_cycles(self._plain)
 
     async def start_tls(self, context: ssl.SSLContext, host: str) -> None:
         try:

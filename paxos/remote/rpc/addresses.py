@@ -50,6 +50,12 @@ def objection_to(learned: str, given: Iterable[str], tls: bool) -> str:
     return "" if tls else "without TLS, a client uses only addresses of the kind that it was given"
 
 
+def break_cycles(transport: object) -> None:
+    """Lets a transport that has ended go without the garbage collector. One of asyncio refers to itself."""
+    for name in "_read_ready_cb", "_write_ready":
+        getattr(transport, "__dict__", {}).pop(name, None)
+
+
 def give_up(sockets: Iterable[Any]) -> None:
     """Releases sockets in a forked child process. They stay open in the parent.
 

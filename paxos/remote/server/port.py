@@ -18,6 +18,7 @@ from typing import Any, ClassVar, Final, cast
 from paxos.config import address_text
 from paxos.errors import PaxosError
 from paxos.logger import logger
+from paxos.remote.rpc.addresses import break_cycles
 from paxos.remote.rpc.tls_contexts import reason_of
 from paxos.remote.server._resp_parser import RequestReader
 from paxos.remote.server.access import Gate
@@ -118,8 +119,7 @@ class PortConnection(asyncio.BaseProtocol, ABC):
         self._clients.connections.discard(self)
         self._clients.handshakes.discard(self)
         self._limit_unauthenticated(NOBODY, 0)  # the account is closed, so this ends the limits and their timer
-        for name in "_read_ready_cb", "_write_ready":  # a transport of asyncio refers to itself, even after its end
-            getattr(self.transport, "__dict__", {}).pop(name, None)
+        break_cycles(self.transport)
 
     def data_received(self, data: bytes, from_worker: bool = False) -> None:
         """Passes bytes on to ``_receive``. ``from_worker``: the TLS handshake worker has already processed them."""
