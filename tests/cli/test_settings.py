@@ -114,7 +114,7 @@ def test_only_unknown_variables_are_refused(monkeypatch: pytest.MonkeyPatch) -> 
             own += re.findall(r'environ(?:\.get\(|\[)"(PAXOS_\w+)', file.read_text())
     for name in own:
         monkeypatch.setenv(name, "1")
-    assert load(None) == RunSettings()
+    assert load(None) == RunSettings(options={"build": "1"})  # a worker reads the node's PAXOS_BUILD, too
     monkeypatch.setenv("PAXOS_REDIS_PORT", "6379")
     with pytest.raises(paxos.ConfigError, match=r"PAXOS_REDIS_PORT\. The nearest known one is PAXOS_REDIS_"):
         load(None)

@@ -552,15 +552,15 @@ def test_a_simulated_node_passes_alarms_to_the_test(quiet: pytest.LogCaptureFixt
 
     async def fill_one() -> None:
         simulation.cluster.world.disk(0, full=True)
-        while not heard:
+        while not any(kind == "disk-full" for kind, _, _ in heard):
             await simulation.propose(bytes(1 << 12))
 
     with SimCluster(
         Journal, tuning=paxos.Tuning(segment_bytes=1 << 18), max_value=1 << 16, on_alarm=on_alarm
     ) as simulation:
         simulation.run(fill_one())
-        # The full disk fails the node's next checkpoint as well, if one is due.
-        assert heard[0] == ("disk-full", 1, True)
+        # The full disk fails the node's next checkpoint as well, if one is due. Either alarm may come first.
+        assert {*heard} - {("checkpoint-failed", 1, True)} == {("disk-full", 1, True)}
         assert simulation.node(1).status().result().alarms["disk-full"] == 1
 
 

@@ -35,6 +35,7 @@ from paxos.group.system.machines import Machines
 from paxos.group.system.records import SYSTEM_ID
 from paxos.group.system.skip_list import SkipList
 from paxos.machine.statemachine import make_machines
+from paxos.native.engine.formats import NEWEST_FORMAT
 from paxos.native.log._data_dir import DataDir, segment_number
 from paxos.native.log._log_tail import LogReader
 from paxos.syscalls import PORTABLE
@@ -120,7 +121,8 @@ def descriptors() -> Counter[str]:
 def nothing_left(path: Path, *instances: int) -> None:
     """No child process, no temporary file, and only these checkpoints."""
     assert children() == []
-    names = sorted(set(os.listdir(path / "checkpoints")) - {"members"})  # the last known members are kept there, too
+    others = {"members", f"founded-{NEWEST_FORMAT}"}  # the last known members and the first format are kept there, too
+    names = sorted(set(os.listdir(path / "checkpoints")) - others)
     assert {name for name in names if name.endswith(".manifest")} == {f"{i:016x}.manifest" for i in instances}
     assert {name[:16] for name in names} == {f"{i:016x}" for i in instances}
 

@@ -34,7 +34,8 @@ ARGUMENTS = {
     "known": [], "name": "g", "kind": "dict", "voters": None, "force": False, "node_id": 1, "other": 0, "address": "",
     "give_up": [], "size": 1 << 22, "keys": 10_000, "seconds": 5, "instance": 1, "index": 0, "checksum": "", "before": 0,
     "replicas": 0, "unpin": [], "moves": [], "tickets": [], "every_group": True, "ticket": "", "start": 0, "epoch": 0,
-    "data": "", "entry": 0, "piece": 0, "group": 0, "since": 0,
+    "data": "", "entry": 0, "piece": 0, "group": 0, "since": 0, "counts": {"local": 1},
+    "shared": False,
 }  # fmt: skip
 OTHER_ARGUMENTS: dict[str, dict[str, object]] = {
     "CHANGEMEMBERS": {"kind": "ADD"},

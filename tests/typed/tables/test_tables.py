@@ -324,8 +324,10 @@ def test_a_checkpoint_and_a_restore_find_a_corrupt_row() -> None:
     shop = shop_with(a="precious")
     with pytest.raises(ValueError, match="table rows in the checkpoint do not have their checksum"):
         Shop().restore(io.BytesIO(saved(shop).replace(b"precious", b"previous")))
-    (block,) = store_of(shop.rows).rows.pieces()
-    ctypes.memmove(block, block.replace(b"precious", b"previous"), len(block))
+    (share,) = store_of(shop.rows).rows.shares()
+    ((block, size),) = share.sizes().items()  # the address is that of a header of 32 bytes
+    ctypes.memmove(block + ctypes.string_at(block, 32 + size).index(b"precious"), b"previous", 8)
+    assert shop.rows["a"] == "previous"
     with pytest.raises(ValueError, match="table rows is corrupt in the memory"):
         saved(shop)
 
