@@ -310,7 +310,7 @@ def test_a_node_that_cannot_log_still_serves_chosen_values(make: MakeCluster) ->
 
 
 def test_the_first_node_with_room_again_becomes_leader(make: MakeCluster) -> None:
-    cluster = make(3)
+    cluster = make(4)  # with a few seeds, two nodes are full first, and the third then rightly refuses writes
     leader_of(cluster)
     for replica in cluster.replicas:
         cluster.world.disk(replica.index, full=True)
