@@ -460,7 +460,8 @@ cdef class Answerer:
                 raise
             if (refusal := _refusal(self.transaction, error)) is not None:      # a client then asks another node
                 raise refusal
-            if method is not None and isinstance(machine, method.owner):    # a caller of another release has other classes
+            # A caller of another release has other classes. The query's own SystemExit must not end its caller.
+            if method is not None and isinstance(machine, method.owner) and not isinstance(error, SystemExit):
                 raise
             outcome = _outcomes.raised_by_query(error, _codec_now(self.transaction, self.results))
         finally:

@@ -108,6 +108,14 @@ class Leaving(paxos.Replicated):
     def meet_signal(self) -> None:
         signal.raise_signal(signal.SIGUSR1)
 
+    @paxos.query
+    def leave_in_query(self) -> None:
+        sys.exit(3)
+
+    @paxos.query
+    def meet_signal_in_query(self) -> None:
+        signal.raise_signal(signal.SIGUSR1)
+
     def wake_at(self) -> float | None:
         return self.due
 
@@ -131,16 +139,28 @@ def test_sys_exit_fails_only_its_command_or_timer(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
+@pytest.mark.parametrize("consistency", ["linearizable", "stale"])
+def test_sys_exit_fails_only_its_query(tmp_path: Path, consistency: Any) -> None:
+    async def main() -> None:
+        async with await paxos.Node.open(tmp_path, node_id=1, cluster=book(1), state_machine=Leaving) as node:
+            with pytest.raises(RuntimeError, match=r"sys\.exit\(3\)"):
+                await node.read(Leaving.leave_in_query(), consistency=consistency)
+            assert await node.execute(Leaving.leave_later()) is None
+
+    asyncio.run(main())
+
+
 def forgetful_handler(number: int, frame: object) -> None:
     del number, frame
     sys.exit()
 
 
 @pytest.mark.parametrize("handler", [forgetful_handler, partial(lambda *_: sys.exit())])
-def test_a_signal_handler_ends_the_process_during_a_command(tmp_path: Path, handler: Any) -> None:
+@pytest.mark.parametrize("is_query", [False, True])
+def test_a_signal_handler_ends_the_process_during_a_call(tmp_path: Path, handler: Any, is_query: bool) -> None:
     async def main() -> None:
         async with await paxos.Node.open(tmp_path, node_id=1, cluster=book(1), state_machine=Leaving) as node:
-            await node.execute(Leaving.meet_signal())
+            await (node.read(Leaving.meet_signal_in_query()) if is_query else node.execute(Leaving.meet_signal()))
 
     before = signal.signal(signal.SIGUSR1, handler)
     try:
