@@ -1,5 +1,5 @@
 import socket
-from typing import Final, final
+from typing import Final, Self, final
 
 from paxos.native.engine._node_engine import GroupEngine
 
@@ -12,7 +12,7 @@ class SharedGroup:
     ``descriptor`` is a new file of ``BOARD_BYTES`` for the board. Seal it against writes only afterwards. Raises OSError.
     """
 
-    def __init__(self, engine: GroupEngine, descriptor: int) -> None: ...
+    def __new__(cls, engine: GroupEngine, descriptor: int) -> Self: ...
     def add_seat(self) -> socket.socket:
         """Returns the worker's end of a new seat. The engine forgets the seat when that end is closed."""
     def published(self, applied: int | None) -> None:

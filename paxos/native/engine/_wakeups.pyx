@@ -43,6 +43,7 @@ SUCCEEDED.set_result(None)
 cancellations = [0]
 
 
+@cython.binding(True)       # otherwise its signature shows a parameter `self`
 def note_cancellation():
     cancellations[0] += 1
 

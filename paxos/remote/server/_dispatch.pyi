@@ -12,6 +12,9 @@ from paxos.group.group_runtime import GroupRuntime
 from paxos.group.tasks.completion import Completion
 from paxos.node.cluster.lookups import Reference
 from paxos.remote.rpc._packing import RequestHeader
+from paxos.remote.server.budgets import Account
+from paxos.remote.server.life_signs import LifeSigns
+from paxos.remote.server.users import User
 
 __test__: dict[str, str]
 
@@ -74,6 +77,11 @@ class Dispatcher:
     """The compiled base of a connection. It also stores the fields of the subclass that each request needs."""
 
     server: Final[Any]
+    user: User
+    account: Account
+    transport: asyncio.Transport
+    signs: LifeSigns
+    gone: bool  # whether the connection has ended
     outbox: ReplyOutbox
     owes_cluster: bool  # whether HELLO named no cluster, so the node must name it later
     _todo: Final[deque[list[bytes]]]  # new or deferred calls that wait to start

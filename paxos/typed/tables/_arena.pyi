@@ -7,6 +7,10 @@ class SharedMemory:
     def __init__(self, fd: int, size: int, writable: bool) -> None: ...
 
 @final
+class Era:
+    """Holds the pieces without references that no later version has. Only compiled code uses it."""
+
+@final
 class Arena:
     """The place to which rows move: zeroed ``memory``, or else the heap. It lives as long as any row in it. Raises OSError."""
 

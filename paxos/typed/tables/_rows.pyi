@@ -1,10 +1,21 @@
 from collections.abc import Iterable, Iterator
 from typing import final
 
+from typing_extensions import disjoint_base
+
+from paxos.group.tasks._forks import ProcessBound
 from paxos.typed.tables._tracker import Tracker
 
 @final
-class Subtree:
+class Pin(ProcessBound):
+    """Says whether this process may read the trees in an arena. Only compiled code uses it."""
+
+@disjoint_base
+class Tree:
+    """A reference to a tree, and a position in it."""
+
+@final
+class Subtree(Tree):
     """One of the lowest nodes of a tree. Two objects are equal if they are the same node."""
 
     def __iter__(self) -> Iterator[bytes]:
@@ -14,7 +25,7 @@ class Subtree:
         """Returns the size of each block, by its address."""
 
 @final
-class Rows:
+class Rows(Tree):
     """Encoded rows in the order of their encoded keys. One thread may change them while others read.
 
     ``pieces`` has the bytes from :meth:`pieces`, cut at any offsets. Raises ValueError if they are not valid.

@@ -1,5 +1,5 @@
 from collections.abc import Callable
-from typing import final
+from typing import Self, final
 
 def section_id(name: bytes) -> int:
     """Returns the number by which marks name a section of the state."""
@@ -29,7 +29,7 @@ class Tracker:
 class BoardView:
     """The board of a shared group, as a worker sees it. It owns ``descriptor``. A simulation passes the node's ``clock``."""
 
-    def __init__(self, descriptor: int, clock: Callable[[], int] | None = None) -> None: ...
+    def __new__(cls, descriptor: int, clock: Callable[[], int] | None = None) -> Self: ...
     @property
     def chosen(self) -> int:
         """The watermark of the node."""
