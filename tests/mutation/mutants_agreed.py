@@ -143,6 +143,8 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "None if offset is None",
         "group.agreed.times.steady if offset is None",
         hunt="test group/system/test_time.py::test_a_restarted_node_does_not_guess_the_expiry_of_a_call",
+        # A call in doubt gets no new expiry. Any other call would get one, and hide the guess.
+        more=(("group/calls/retry.py", "self.may_renew = True", "self.may_renew = False"),),
     ),
     Mutant(
         "version-not-in-checkpoints",
