@@ -108,8 +108,8 @@ CALLS: list[Callable[[paxos.Client], Any]] = [
 
 
 def test_a_call_in_another_loop_or_thread_is_refused_before_it_is_sent(tmp_path: Path) -> None:
-    async def refused(client: paxos.Client) -> None:
-        for call in CALLS:
+    async def refused(client: paxos.Client, calls: list[Any] = CALLS) -> None:
+        for call in calls:
             with pytest.raises(RuntimeError, match="belongs to another event loop"):
                 await call(client)
 
@@ -122,7 +122,9 @@ def test_a_call_in_another_loop_or_thread_is_refused_before_it_is_sent(tmp_path:
             assert set(node.calls) == {b"HELLO", b"READ"}
         return client
 
-    asyncio.run(refused(asyncio.run(main())))
+    client = asyncio.run(main())
+    asyncio.run(refused(client, CALLS[:-1]))
+    asyncio.run(client.close())  # the only call that is allowed after the end of its loop
 
 
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
