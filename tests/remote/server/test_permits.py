@@ -35,7 +35,7 @@ user none on >pw ~acme resetkeys +@all
 user blind on >pw ~* +@all -@read
 """
 ARGUMENTS = {
-    "counts": {},
+    "counts": {}, "shared": False,
     "known": [], "name": "rival", "kind": "dict", "voters": None, "force": False, "node_id": 1, "other": 0,
     "address": "", "give_up": [], "drop": [], "size": 1, "keys": 1, "seconds": 1, "instance": 1, "index": 0, "checksum": "",
     "retry": False, "before": 0, "replicas": 0, "unpin": [], "moves": [], "tickets": [],
