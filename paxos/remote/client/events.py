@@ -119,10 +119,9 @@ class _Channel:
         self._subscriptions[id_] = subscription
         self._to_add[id_] = None
         self._subscribing.add(subscription)
-        if not self._send_is_scheduled:  # the further feeds of this iteration of the event loop share a call
+        if not self._send_is_scheduled:  # the feeds of one iteration of the event loop share a call
             self._send_is_scheduled = True
             self._link.loop.call_soon(self._send_due)
-            self._send()  # before the subscriber's next write, whose events it expects
 
     def _remove(self, id_: int, error: BaseException | None = None, *, at_node: bool = True) -> None:
         """Detaches a feed. Its subscriber gets ``error``, if there is one. ``at_node``: the node must be told."""

@@ -393,22 +393,6 @@ def test_a_busy_client_gets_the_event_of_a_write_that_follows_its_subscription()
     simulate(main)
 
 
-def test_a_subscription_leaves_before_the_write_that_follows_it() -> None:
-    async def main(scene: Scene) -> None:
-        await scene.warm_up(scene.client)
-        await scene.client.execute(Till.add())
-        scene.sent.clear()
-        events = scene.client.events("bell/")
-        await scene.client.execute(Till.ring("bell/"))
-        assert [each for each in scene.sent if each[0] in ("EVENTS", "BATCH")][:2] == [
-            ("EVENTS", scene.own),
-            ("BATCH", scene.own),
-        ]
-        events.close()
-
-    simulate(main)
-
-
 def test_a_client_avoids_a_leader_that_has_missed_a_deadline() -> None:
     async def main(scene: Scene) -> None:
         await scene.warm_up(scene.client)
