@@ -133,6 +133,7 @@ def test_a_scan_ends_with_the_right_of_its_own_user(monkeypatch: pytest.MonkeyPa
         return rows
 
     monkeypatch.setenv("PYTHONPATH", str(Path(local_words.__file__).parent))
+    untouched = Words().digest()
     users, address = "user default on >pw ~* +@all\nuser guest on >pw ~* +@read", f"127.0.0.1:{(port := free_port())}"
     with tempfile.TemporaryDirectory() as folder:
         (file := Path(folder, "users.acl")).write_text(users + " +backup")
@@ -153,3 +154,4 @@ def test_a_scan_ends_with_the_right_of_its_own_user(monkeypatch: pytest.MonkeyPa
             with pytest.raises(paxos.AccessDenied):
                 list(lost)
             assert len(list(kept)) == 2499
+    assert Words().digest() == untouched, "the attributes of a mapped group have reached another object"
