@@ -124,8 +124,7 @@ class LocalMachine:
         self.checksum = -1
         if self.layout_changes != seat.layout_changes:
             sections = seat.sections[self._id]
-            state = seat.states[self._id]._replace(assigned={})  # all empty states share their dict
-            self._shown, self._assigned = show(self.root, state), dict[bytes, bytes | None]()
+            self._shown, self._assigned = show(self.root, seat.states[self._id]), dict[bytes, bytes | None]()
             track(self.root, sections, self._tracker)
             self.attributes, self.layout_changes = sections[ATTRIBUTES], seat.layout_changes
         assigned, found = dict.fromkeys(self._assigned), self.attributes.after(b"", True)

@@ -55,6 +55,9 @@ def show(machine: object, state: StoredState, own: Mapping[bytes, OwnEntries] = 
     owner: type = type(machine)
     view = view_of(owner, state.recorded)
     TRANSACTIONS[id(machine)].use(view.codec, view.has_changed, view.checks)
+    state = state._replace(
+        assigned=dict(state.assigned)
+    )  # `Attributes.update` changes this dict, which states may share
     attach_tables(machine, state, writes=False, own=own)
     attributes = Attributes(machine, view, defaults_of(owner, view.codec) | state.defaults)
     for name in attribute_names(owner):
