@@ -40,6 +40,14 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         hunt="test remote/client/test_leaders.py::test_a_busy_client_gets_the_event_of_a_write_that_follows_its_subscription",
     ),
     Mutant(
+        "write-leaves-before-its-subscription",
+        "liveness: a write is sent before the subscription that its client has just begun",
+        "remote/client/router.py:choose",
+        "route.unsent and call.changes",
+        "False",
+        hunt="test remote/client/test_leaders.py::test_subscriptions_leave_together_before_the_write_that_follows_them",
+    ),
+    Mutant(
         "any-learned-address",
         "82: a client dials a learned address of any kind",
         "remote/client/connection.py:learn",

@@ -97,7 +97,7 @@ class _Channel:
         self._link, self._key = link, key
         self._id = next(link.channel_ids)
         self._group = TargetGroup(*key)
-        self._subscribing = link.router.route(key[0]).subscribing
+        self._route = link.router.route(key[0])
         self._ids = itertools.count()
         self._subscriptions: dict[int, _FeedSubscription] = {}
         self._class_of: Callable[[int], type | None] = _Classes({})
@@ -118,10 +118,11 @@ class _Channel:
         id_ = next(self._ids)
         self._subscriptions[id_] = subscription
         self._to_add[id_] = None
-        self._subscribing.add(subscription)
+        self._route.subscribing.add(subscription)
         if not self._send_is_scheduled:  # the feeds of one iteration of the event loop share a call
             self._send_is_scheduled = True
-            self._link.loop.call_soon(self._send_due)
+            self._route.unsent.append(self._send_due)
+            self._link.loop.call_soon(self._route.send_subscriptions)
 
     def _remove(self, id_: int, error: BaseException | None = None, *, at_node: bool = True) -> None:
         """Detaches a feed. Its subscriber gets ``error``, if there is one. ``at_node``: the node must be told."""
@@ -129,7 +130,7 @@ class _Channel:
             del self._to_add[id_]
         elif at_node:
             self._to_remove.append(id_)
-        self._subscribing.discard(self._subscriptions[id_])
+        self._route.subscribing.discard(self._subscriptions[id_])
         self._subscriptions.pop(id_).feed.detach(error)
 
     # -- calls
@@ -205,7 +206,7 @@ class _Channel:
         if update.origin:  # the node has accepted the feed
             if subscription.unserved_since is not None:
                 subscription.unserved_since = None
-                self._subscribing.discard(subscription)
+                self._route.subscribing.discard(subscription)
                 self._group.pass_on([subscription.group])
                 feed.start(update.origin, update.before, self._class_of)
             feed.put(entries, size_of(entries), update.reached)

@@ -17,7 +17,7 @@ answers, so a stale read names their position in the log. A node that lacks it m
 
 import asyncio
 import math
-from collections.abc import Coroutine, Hashable
+from collections.abc import Callable, Coroutine, Hashable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -61,8 +61,14 @@ class Route:
     leader: NodeConnection | None = None  # to that leader, while new calls go there
     #: The subscriptions that have not begun. Only their own node keeps them from missing the client's later writes.
     subscribing: set[object] = field(default_factory=set)
+    #: The functions that send the subscriptions of this iteration of the loop. A write must not overtake them.
+    unsent: list[Callable[[], object]] = field(default_factory=list)
     seen: Position | None = None  # the highest position in any answer
     shown: Position | None = None  # in any answer of a leader that was not the own node
+
+    def send_subscriptions(self) -> None:
+        while self.unsent:
+            self.unsent.pop(0)()
 
 
 class Router:
@@ -121,6 +127,10 @@ class Router:
     def choose(self, call: Call) -> NodeConnection | None:
         """Returns the connection for a call, or None if it must ``wait``."""
         route, way = self._routes.get(call.group.name) or self.route(call.group.name), call.way
+        if route.unsent and call.changes:
+            if asyncio._get_running_loop() is not self._loop:  # only the loop can send them
+                return None
+            route.send_subscriptions()
         if way is _LEADER and (self._has_choice or route.place) and route.requests + 1 >= BUSY_REQUESTS:
             if (leader := route.leader) is None or not leader.is_usable:
                 if ("watch", route) not in self._tasks:

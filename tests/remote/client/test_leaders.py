@@ -393,6 +393,23 @@ def test_a_busy_client_gets_the_event_of_a_write_that_follows_its_subscription()
     simulate(main)
 
 
+@pytest.mark.parametrize("count", [1, 3])
+def test_subscriptions_leave_together_before_the_write_that_follows_them(count: int) -> None:
+    async def main(scene: Scene) -> None:
+        await scene.warm_up(scene.client)
+        await scene.client.execute(Till.add())
+        scene.sent.clear()
+        subscriptions = [scene.client.events("bell/") for _ in range(count)]
+        await scene.client.execute(Till.ring("bell/"))
+        sent = [each for each in scene.sent if each[0] in ("EVENTS", "BATCH")]
+        assert sent[:2] == [("EVENTS", scene.own), ("BATCH", scene.own)]
+        for events in subscriptions:
+            assert await events.get(0.5) is not None
+            events.close()
+
+    simulate(main)
+
+
 def test_a_client_avoids_a_leader_that_has_missed_a_deadline() -> None:
     async def main(scene: Scene) -> None:
         await scene.warm_up(scene.client)
