@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""Finds the keys that a value of a typed group changes, without Python (rule 95). What it does not understand marks everything.
+"""Finds the keys that a value of a typed group changes, without Python (rule 95). A value that it cannot parse marks everything.
 
 docs/internals/value-format.md describes write sets and their changes.
 """
@@ -71,25 +71,29 @@ cdef int64_t _take_object(Bytes *data, Bytes *content) noexcept nogil:
     cdef uint8_t kind = content.at[0]
     cdef int64_t count = 0
     cdef uint64_t i, width = 0
+    cdef bint is_bytes = 0xC4 <= kind <= 0xC6, is_text = 0xD9 <= kind <= 0xDB
+    cdef bint is_array = 0xDC <= kind <= 0xDD, is_map = 0xDE <= kind <= 0xDF
     if 0x80 <= kind <= 0x9F:                            # a short map or array
-        return (kind & 15) << (kind < 0x90)
+        return 2 * (kind & 15) if kind < 0x90 else kind & 15
     if 0xA0 <= kind <= 0xBF:                            # a short text
         width = kind & 31
     elif 0xCA <= kind <= 0xD3:                          # a number
         width = 1 << (kind & 3)
-    elif 0xC4 <= kind <= 0xC6 or 0xD9 <= kind <= 0xDB:  # bytes or a text
-        width = 1 << (kind - (0xC4 if kind <= 0xC6 else 0xD9))
-    elif 0xDC <= kind <= 0xDF:                          # an array or a map
+    elif is_bytes or is_text:                           # a length of 1, 2 or 4 bytes follows
+        width = 1 << (kind - (0xC4 if is_bytes else 0xD9))
+    elif is_array or is_map:
         width = 2 << (kind & 1)
     elif 0xC7 <= kind <= 0xD8 or kind == 0xC1:          # an extension
         return -1
     if not _take(data, width, content):
         return -1
-    if not (0xC4 <= kind <= 0xC6 or 0xD9 <= kind <= 0xDF):
+    if not (is_bytes or is_text or is_array or is_map):
         return 0
     for i in range(width):
         count = count << 8 | content.at[i]
-    return count << (kind >= 0xDE) if kind >= 0xDC else _take(data, count, content) - 1
+    if is_array or is_map:
+        return 2 * count if is_map else count
+    return 0 if _take(data, count, content) else -1
 
 
 cdef bint _skip(Bytes *data, int64_t objects) noexcept nogil:
