@@ -116,7 +116,7 @@ class LocalMachine:
         books.transaction.has_node, books.transaction.contexts, books.answerer.is_at_caller = True, contexts, True
         self.answer, self.limit = books.answerer.answer, books.transaction.limit
         self.local_queries, self.time_limit = local_queries(cls), cls.time_limit or math.inf
-        #: What the object shows: the layout of the seat, and the checksum of the section of the attributes.
+        #: The object shows the layout with this number, and the attributes with this checksum.
         self.layout_changes = self.checksum = -1
 
     def follow(self, seat: RowSeat) -> None:

@@ -24,7 +24,7 @@ _OF_ONE_NODE: Final = AccessDenied, DiskFull, NodeClosed, NotAvailable, Overload
 
 
 class Kind(enum.IntEnum):
-    """What may be done with a call. The kinds from ``MIXED_BATCH`` on may change something."""
+    """The kind of a call decides whether it may be repeated. The kinds from ``MIXED_BATCH`` on may change something."""
 
     QUERY = enum.auto()  # runs the user's code. A slow query silences each node that it reaches, so it moves only once
     COPY = enum.auto()  # of a query, at the second node
@@ -51,7 +51,7 @@ class Way(enum.Enum):
 
 
 class Failure(enum.IntEnum):
-    """What has happened to a call. The values are the columns of ``TABLE``."""
+    """The ways in which a call can fail. The values are the columns of ``TABLE``."""
 
     ELSEWHERE = 0  # the node is closing, or lacks the group, disk space or a majority
     NOT_AT_LEADER = 1  # a leader that is not the own node has refused the call
@@ -66,7 +66,7 @@ class Failure(enum.IntEnum):
 
 
 class Action(enum.Enum):
-    """What the link does. A call that ends gets the error of the node. Without one it is *lost*; see ``Call.lost``."""
+    """The link's response to a failure. A call that ends gets the error of the node, or else ``Call.lost``."""
 
     NEXT = enum.auto()  # send the call to the next node. End it if it has no node or no time left
     BOTH = enum.auto()  # send a copy to the next node. The first answer counts

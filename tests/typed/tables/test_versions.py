@@ -29,7 +29,7 @@ DEADLINE = 30
 
 
 class Host(ExitStack):
-    """What a node has for a group with one table."""
+    """A node's side of a shared group with one table."""
 
     def __init__(self, capacity: int = 1 << 30) -> None:
         super().__init__()
