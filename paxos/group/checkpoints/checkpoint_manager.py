@@ -41,9 +41,7 @@ The manager reads these conditions of the group:
 - *differs*: this node has diverged from other nodes.
 """
 
-import errno
 import logging
-import os
 from collections.abc import Callable, Mapping
 from enum import Enum, auto
 from functools import partial
@@ -63,7 +61,6 @@ from paxos.group.checkpoints.snapshot import Cut, has_checkpoints, restore_machi
 from paxos.group.checkpoints.transfer import CheckpointSender
 from paxos.group.checkpoints.unapplied import Unapplied
 from paxos.group.members.member_table import MembershipTable, true_from
-from paxos.group.system.folders import is_full_disk
 from paxos.group.tasks.garbage import unfreeze
 from paxos.group.tasks.peers import Peers
 from paxos.group.tasks.runner import Tasks
@@ -76,7 +73,7 @@ CHECK_EVERY_SECONDS: Final = 0.05
 READ_AGAIN_SECONDS: Final = 2.0
 #: Seconds until the next attempt, if a checkpoint could not be made.
 MAKE_AGAIN_SECONDS: Final = 60.0
-#: A checkpoint that failed on a full disk is retried early once its size plus this many bytes have been freed.
+#: A checkpoint that has failed is retried early once its size plus this many bytes have been freed.
 MORE_SPACE_BYTES: Final = 8 << 20
 
 # Reasons why a group makes no checkpoint, for alarms and errors.
@@ -560,25 +557,25 @@ class CheckpointManager:
         return already_replaced or self._state.repair_if_corrupt(error)
 
     def _pause_after_failure(self, error: BaseException | None) -> None:
-        self._schedule.pause(MAKE_AGAIN_SECONDS)
-        if self._progress.given_up:
-            return  # the node has aborted the checkpoint itself, so the error says nothing new
-        assert error is not None
-        self.failures.add(error_text(error) or error_repr(error), error)
-        if is_full_disk(error) or os.strerror(errno.ENOSPC) in error_text(error):  # a mirror sends only text
-            self._tasks.start(self._retry_after_full_disk(self._last_attempt))
+        if self._progress.given_up:  # the error says nothing new, and the hang was a part of the pause
+            self._schedule.pause(MAKE_AGAIN_SECONDS - HANG_SECONDS)
+        else:
+            assert error is not None
+            self._schedule.pause(MAKE_AGAIN_SECONDS)
+            self.failures.add(error_text(error) or error_repr(error), error)
+        self._tasks.start(self._retry(self._last_attempt))
 
-    async def _retry_after_full_disk(self, attempt: _Attempt) -> None:
-        """Retries a checkpoint that failed on a full disk. Otherwise the alarm could last for weeks, until the next is due.
+    async def _retry(self, attempt: _Attempt) -> None:
+        """Repeats a checkpoint that has failed. The next one may be due only in weeks, and until then this node would not lead.
 
-        The task ends as soon as another attempt begins. If that one also finds the disk full, it starts a new task.
+        The task ends as soon as another attempt begins. If that one fails, too, it starts a new task.
         """
         await self._tasks.sleep(READ_AGAIN_SECONDS)  # the space of the unfinished files must not count as newly freed
         enough = self._free() + self.size + MORE_SPACE_BYTES
         while self._last_attempt is attempt and self.failures.last is not None and not self.closed:
             if self._free() >= enough:
                 self._schedule.pause(0)  # ends the pause early
-            if self.newest >= attempt.instance:  # a checkpoint fetched from another node did fit on the disk
+            if self.newest >= attempt.instance:  # a checkpoint fetched from another node has replaced it
                 self.failures.clear()
                 self._report_to_engine()
             elif self.may_make():

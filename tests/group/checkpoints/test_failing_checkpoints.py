@@ -10,6 +10,7 @@ import pytest
 
 import mirror_machines as machines
 import paxos
+from failing import Failing, Sum
 from nodes import DEADLINE, SMALL, Cluster, book, run, until
 from paxos.alarm import Alarms
 from paxos.errors import CheckpointFailed
@@ -41,6 +42,22 @@ def test_a_snapshot_that_raises_causes_one_alarm(tmp_path: Path, monkeypatch: py
         assert "cannot pickle this" in ((await node.status()).checkpoint_error or "")
 
     run(tmp_path, story, machine=Unwilling, count=1, on_alarm=heard.append, mirror=False)
+
+
+@pytest.mark.parametrize("fault", ["hang", "die"])
+def test_a_failed_checkpoint_is_repeated_although_none_is_due(fault: str) -> None:
+    async def story(sim: Failing) -> None:
+        await sim.node(3).execute(b"1")
+        getattr(sim.cluster.replicas[2].maker, fault)()
+        with pytest.raises(CheckpointFailed):
+            await sim.node(3).admin.checkpoint()
+        assert (await sim.node(3).status()).checkpoint_error
+        await asyncio.sleep(manager.MAKE_AGAIN_SECONDS + 5)
+        status = await sim.node(3).status()
+        assert (status.checkpoint_error, status.checkpoint > 0) == (None, True)
+
+    with Failing(Sum) as sim:
+        sim.run(story(sim))
 
 
 def test_a_snapshot_that_blocks_the_node_causes_an_alarm(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
