@@ -28,6 +28,12 @@ class Diary(Lock, Queue[int]):
     def add(self, line: str) -> None:
         self.lines[len(self.lines)] = line
 
+    @paxos.command(raises=LockLost)
+    def add_as_holder(self, token: int, line: str) -> None:
+        if self.holder("door") != token:
+            raise LockLost(line)
+        self.add(line)
+
     @paxos.query
     def text(self) -> str:
         return " ".join(self.lines.values())
@@ -129,8 +135,8 @@ def test_a_task_that_outlives_its_block_keeps_the_order_of_its_writes() -> None:
         sim.run(main())
 
 
-async def strand(caller: Any, seconds: float, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Leaves a cancelled write that needs ``seconds`` to reach the log, while all other calls pass."""
+def delay_old_writes(seconds: float, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Lets each write of "old" need ``seconds`` to reach the log, while all other calls pass."""
     propose = NodeWrite.propose
 
     def slowly(write: NodeWrite, chunk: list[bytes], calls: Sequence[bytes] = ()) -> Any:
@@ -142,6 +148,11 @@ async def strand(caller: Any, seconds: float, monkeypatch: pytest.MonkeyPatch) -
         return answer
 
     monkeypatch.setattr(NodeWrite, "propose", slowly)
+
+
+async def strand(caller: Any, seconds: float, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Leaves a cancelled write in flight."""
+    delay_old_writes(seconds, monkeypatch)
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(caller.execute_many([Diary.add("old")]), 0.1)
 
@@ -155,6 +166,36 @@ def test_a_lock_passes_on_only_after_the_cancelled_writes_of_its_holder(
             await strand(sim.node(1), seconds, monkeypatch)
         async with Lock.on(sim.node(2), "door", wait=seconds + 1):
             assert await sim.node(2).read(Diary.text()) == "old"
+
+    with SimCluster(Diary, seed=1, tuning=TUNING) as sim:
+        sim.run(main())
+
+
+@pytest.mark.parametrize("end", ["lost", "released"])
+@pytest.mark.parametrize(("checks", "text"), [(True, "first new"), (False, "first new old")], ids=["token", "no token"])
+def test_a_command_that_compares_its_token_never_runs_under_the_next_holder(
+    checks: bool, text: str, end: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The case without a token shows that the write really comes late."""
+
+    async def main() -> None:
+        own, other = (node for node in sim.nodes if node is not sim.leader())
+        delay_old_writes(15, monkeypatch)
+        with pytest.raises(LockLost) if end == "lost" else contextlib.nullcontext():
+            async with Lock.on(own, "door") as token:
+                await own.execute(Diary.add_as_holder(token, "first"))
+                old = Diary.add_as_holder(token, "old") if checks else Diary.add("old")
+                late = asyncio.create_task(own.execute_many([old]))
+                await asyncio.sleep(0.1)
+                if end == "lost":
+                    cut_off(sim, (await own.status()).node_id)
+                    await asyncio.Event().wait()
+        async with Lock.on(other, "door") as token:
+            await other.execute(Diary.add_as_holder(token, "new"))
+            sim.heal()
+            with pytest.raises(paxos.PartialOutcome) if checks else contextlib.nullcontext():
+                await late
+            assert await other.read(Diary.text()) == text
 
     with SimCluster(Diary, seed=1, tuning=TUNING) as sim:
         sim.run(main())
