@@ -391,7 +391,7 @@ class Group(Unpicklable):
 
         :param after: a cursor of this group, from any node: that of an :class:`Event`, of a subscription, or of a read with
             ``with_cursor=True``. None: the subscription delivers the events of all commands that start after it is established.
-            If you subscribe at a node, you also get the events of every command that you send through this node after this call.
+            You also get the events of every command that you send through this node or client after this call.
             The subscription may also deliver a few earlier events.
         :param timeout: how long the subscription waits for a node that knows a leader. ``math.inf``: it waits for
             ever. A topic without events never causes a timeout.

@@ -41,11 +41,11 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "write-leaves-before-its-subscription",
-        "liveness: a write is sent before the subscription that its client has just begun",
-        "remote/client/router.py:choose",
-        "route.unsent and call.changes",
-        "False",
-        hunt="test remote/client/test_leaders.py::test_subscriptions_leave_together_before_the_write_that_follows_them",
+        "liveness: a write waits only for one of the subscriptions that its client has just begun",
+        "remote/client/router.py:end_subscribing",
+        "next(iter(self.subscribing.values()), None)",
+        "next(filter(None, self.subscribing.values()), None)",
+        hunt="test remote/client/test_leaders.py::test_a_subscription_gets_the_event_of_the_next_write_whatever_its_channel_does",
     ),
     Mutant(
         "any-learned-address",

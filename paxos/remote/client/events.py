@@ -11,6 +11,7 @@ answer brings events. :mod:`paxos.remote.rpc.events` has the messages. All objec
 **Why no event is lost or repeated.** The node's side of a channel lives on one connection. After any error, the channel forgets
 that node, and ignores its late answers. It then opens again, perhaps at another node, and adds each feed with the cursor that
 the feed has reached. A feed that is full leaves the channel, and its subscriber attaches it again in the same way.
+A new feed has no cursor until a node has accepted it. The client's later writes wait for that; see ``Route.subscribing``.
 """
 
 import itertools
@@ -118,11 +119,11 @@ class _Channel:
         id_ = next(self._ids)
         self._subscriptions[id_] = subscription
         self._to_add[id_] = None
-        self._route.subscribing.add(subscription)
+        if not subscription.feed.origin:
+            self._route.subscribing[subscription] = None
         if not self._send_is_scheduled:  # the feeds of one iteration of the event loop share a call
             self._send_is_scheduled = True
-            self._route.unsent.append(self._send_due)
-            self._link.loop.call_soon(self._route.send_subscriptions)
+            self._link.loop.call_soon(self._send_due)
 
     def _remove(self, id_: int, error: BaseException | None = None, *, at_node: bool = True) -> None:
         """Detaches a feed. Its subscriber gets ``error``, if there is one. ``at_node``: the node must be told."""
@@ -130,8 +131,8 @@ class _Channel:
             del self._to_add[id_]
         elif at_node:
             self._to_remove.append(id_)
-        self._route.subscribing.discard(self._subscriptions[id_])
-        self._subscriptions.pop(id_).feed.detach(error)
+        (subscription := self._subscriptions.pop(id_)).feed.detach(error)
+        self._route.end_subscribing(subscription)
 
     # -- calls
 
@@ -206,9 +207,9 @@ class _Channel:
         if update.origin:  # the node has accepted the feed
             if subscription.unserved_since is not None:
                 subscription.unserved_since = None
-                self._route.subscribing.discard(subscription)
                 self._group.pass_on([subscription.group])
                 feed.start(update.origin, update.before, self._class_of)
+                self._route.end_subscribing(subscription)
             feed.put(entries, size_of(entries), update.reached)
         if update.follows:  # the feed has caught up, and gets the next events
             feed.follow(self)
@@ -227,11 +228,16 @@ class _Channel:
                 subscription.unserved_since = now
         self._forget_node()
         is_transient = isinstance(error, NotAvailable | NodeClosed | Overloaded)
+        stalls_writes = isinstance(error, Overloaded) and any(
+            self._route.subscribing.values()
+        )  # the node may take them
         if isinstance(error, UnknownGroup):
             self._group = TargetGroup(*self._key)
         for id_, subscription in list(self._subscriptions.items()):
             if self._link.closed:
                 self._remove(id_, NodeClosed("this client was closed"))
+            elif stalls_writes and subscription in self._route.subscribing:
+                self._remove(id_, copied(error))
             elif is_transient:
                 if (
                     subscription.unserved_since is not None

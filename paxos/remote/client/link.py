@@ -12,12 +12,13 @@ import asyncio
 import itertools
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final
 
-from paxos.errors import NodeClosed, NotHere
+from paxos.errors import NodeClosed, NotAvailable, NotHere
 from paxos.group.calls._caller import Numbers
 from paxos.group.calls.deadlines import Deadlines
-from paxos.group.tasks.completion import NOBODY, complete
+from paxos.group.tasks.completion import NOBODY, complete, nanoseconds
 from paxos.group.tasks.runner import Future, run_call
 from paxos.group.tasks.verdict import Verdict, judged
 from paxos.remote.client._collector import RequestCollector
@@ -115,8 +116,23 @@ class ClientLink:
             connection.send(call)
         elif self.closed:
             call.end(judged(NodeClosed("this client was closed"), Verdict.FINAL))
+        elif call.route is None:
+            run_call(self._begin_after_subscriptions(call), NOBODY)
         else:
             self.router.wait(call)
+
+    async def _begin_after_subscriptions(self, call: Call) -> None:
+        """An earlier subscription without a cursor would miss the events of this write, wherever it begins afterwards."""
+        route, turn = self.router.route(call.group.name), Future[None]()
+        call.aim(route, False)
+        call.start(self.loop.time())
+        route.subscribing[turn] = turn
+        await self.pause(nanoseconds(call.timeout) / 1e9, turn)
+        if route.subscribing.pop(turn, None) is None or self.closed:
+            self.begin(call)
+        else:
+            text = "an earlier subscription of this client has not begun in time, so the call was not executed"
+            call.end(judged(NotAvailable(text), Verdict.AGAIN))
 
     def failed(self, connection: NodeConnection, call: Call, failure: Failure, reason: Exception | str) -> None:
         """Does what the table says. ``reason`` is the error of the node, or else a text."""
@@ -191,26 +207,29 @@ class ClientLink:
         if not call.completion.done():
             self.begin(call)
 
-    def later(self, seconds: float, then: Callable[[], object]) -> None:
-        """Calls ``then`` after some time, or when the link ends."""
+    def later(self, seconds: float, then: Callable[[], object]) -> Callable[[], None]:
+        """Calls ``then`` once: after some time, when the link ends, or when the returned function is called."""
 
         def run() -> None:
-            self._later.pop(run).cancel()
-            then()
+            if timer := self._later.pop(run, None):
+                timer.cancel()
+                then()
 
         self._later[run] = self.loop.call_later(seconds, run)
+        return run
 
-    async def pause(self, seconds: float) -> None:
-        """Waits between two attempts of a call, but not beyond the end of the link. The link is not idle meanwhile."""
+    async def pause(self, seconds: float, over: Future[None] | None = None) -> None:
+        """Waits, but not beyond the end of the link, or of ``over``. The link is not idle meanwhile."""
         if self.closed:
             return
-        over: Future[None] = Future()
-        self.later(seconds, lambda: complete(over, None))
+        over = over or Future()
+        end_timer = self.later(seconds, partial(complete, over, None))
         self._pausing += 1
         try:
             await over
         finally:
             self._pausing -= 1
+            end_timer()
 
     # -- the end
 

@@ -17,12 +17,14 @@ answers, so a stale read names their position in the log. A node that lacks it m
 
 import asyncio
 import math
-from collections.abc import Callable, Coroutine, Hashable
+from collections import OrderedDict
+from collections.abc import Coroutine, Hashable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final
 
 from paxos.errors import AccessDenied, NodeClosed, NotAvailable, NotHere, PaxosError
+from paxos.group.tasks.completion import Completion, complete
 from paxos.group.tasks.verdict import Verdict, judged
 from paxos.remote.client._session import Call
 from paxos.remote.client.connection import TICK_SECONDS, Dialer, NodeConnection
@@ -47,6 +49,11 @@ _LEADER, _HOME, _GIVEN = Way.LEADER, Way.HOME, Way.GIVEN
 Position = tuple[int, int, int]
 
 
+def _redial_pause(silent_seconds: float) -> float:
+    """Returns the seconds between two dials of a silent address. A long silence gets fewer dials."""
+    return max(min(silent_seconds, _AVOID_SECONDS) / 8, _STAGGER_SECONDS)
+
+
 @dataclass(slots=True, eq=False)
 class Route:
     """The way to one group. Sessions update ``requests`` and the positions, on any thread."""
@@ -59,16 +66,17 @@ class Route:
     requests: int = 0  # that could go to the leader
     leader_id: int = 0  # the last leader that the own node has named
     leader: NodeConnection | None = None  # to that leader, while new calls go there
-    #: The subscriptions that have not begun. Only their own node keeps them from missing the client's later writes.
-    subscribing: set[object] = field(default_factory=set)
-    #: The functions that send the subscriptions of this iteration of the loop. A write must not overtake them.
-    unsent: list[Callable[[], object]] = field(default_factory=list)
+    #: The subscriptions that have no cursor yet, and between them the futures of the writes that wait for earlier ones.
+    subscribing: OrderedDict[object, Completion | None] = field(default_factory=OrderedDict)
     seen: Position | None = None  # the highest position in any answer
     shown: Position | None = None  # in any answer of a leader that was not the own node
 
-    def send_subscriptions(self) -> None:
-        while self.unsent:
-            self.unsent.pop(0)()
+    def end_subscribing(self, subscription: object) -> None:
+        """Notes that a subscription has begun or failed. Lets the writes go on that wait for no other one."""
+        self.subscribing.pop(subscription, None)
+        while (turn := next(iter(self.subscribing.values()), None)) is not None:
+            del self.subscribing[turn]
+            complete(turn, None)
 
 
 class Router:
@@ -125,18 +133,16 @@ class Router:
         return own if own is not None and own.is_usable else None
 
     def choose(self, call: Call) -> NodeConnection | None:
-        """Returns the connection for a call, or None if it must ``wait``."""
+        """Returns the connection for a call, or None if it must ``wait``. If it gets no route, it must await subscriptions."""
         route, way = self._routes.get(call.group.name) or self.route(call.group.name), call.way
-        if route.unsent and call.changes:
-            if asyncio._get_running_loop() is not self._loop:  # only the loop can send them
-                return None
-            route.send_subscriptions()
+        if route.subscribing and call.changes and call.route is None:
+            return None
         if way is _LEADER and (self._has_choice or route.place) and route.requests + 1 >= BUSY_REQUESTS:
             if (leader := route.leader) is None or not leader.is_usable:
                 if ("watch", route) not in self._tasks:
                     with suppress(RuntimeError):  # another thread has closed the loop
                         self._loop.call_soon_threadsafe(lambda: self.spawn(("watch", route), self._watch(route)))
-            elif call.session is None and not (route.subscribing and call.changes):
+            elif call.session is None:
                 call.aim(route, True)
                 return leader
         call.aim(route, False)
@@ -272,9 +278,9 @@ class Router:
         if len(self._dialer.targets) > 1 or connection.retired:
             return True
         if self._dialer.probes and (now := self._loop.time()) >= self._look_at:
-            # A dial may reach the silent node again, so the next one does not wait for it. A long silence gets fewer.
-            waited = min(now - connection.heard_at, _AVOID_SECONDS) if connection.calls else 0
-            self._look_at = now + (max(waited / 8, _STAGGER_SECONDS) if is_silent else SILENT_SECONDS)
+            # A dial may reach the silent node again, so the next one does not wait for it.
+            waited = now - connection.heard_at if connection.calls else 0
+            self._look_at = now + (_redial_pause(waited) if is_silent else SILENT_SECONDS)
             self.spawn(now, self._look_behind(connection, is_silent))
         return False
 
@@ -303,7 +309,10 @@ class Router:
                 else:
                     route.failed_at[route.own.node_id] = self._loop.time()
                 route.own = None
+            begun = self._loop.time()
             found = await (self._next_address() if route is self.home else self._best_node(route))
+            if found is None and route is self.home and self._loop.time() >= begun + SILENT_SECONDS:
+                self.spawn("redial", self._redial())
             if found is not None and found.node_id in route.failed_at:
                 await asyncio.sleep(pause)  # all nodes refuse, so do not spin
             if route.own is not None and route.own.is_usable:  # a look behind the address was faster
@@ -313,6 +322,18 @@ class Router:
             else:
                 await asyncio.sleep(pause)
                 pause = min(2 * pause, _LONGEST_PAUSE_SECONDS)
+
+    async def _redial(self) -> None:
+        """Overlaps the dials of the only address, because each may reach the same silent node."""
+        dialer, begun = self._dialer, self._loop.time()
+
+        async def dial() -> None:
+            if (new := await dialer.reach(dialer.addresses[0])) is not None:
+                self._settle(self.home, new) if self.own("") is None else new.retire()
+
+        while self.home.waiting and len(dialer.targets) == 1 and dialer.probes:
+            self.spawn(now := self._loop.time(), dial())
+            await asyncio.sleep(_redial_pause(now - begun))
 
     def _is_denied(self, route: Route) -> bool:
         """Returns whether all nodes of a located group, or else all given nodes, have refused the credentials."""

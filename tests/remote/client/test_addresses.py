@@ -20,7 +20,7 @@ from paxos.remote.client.handles import TargetGroup
 from paxos.remote.rpc.cluster_identity import Identity
 from paxos.testing import SimCluster
 from ports import free_port
-from scripted_nodes import DOWN, FIRST, Net, outcome
+from scripted_nodes import DOWN, FIRST, START_SECONDS, Net, outcome
 from tests.remote.client.test_failover import REPEATED, check_effects, prepare, with_asyncio
 from tests.support.ledger_app import Ledger
 
@@ -68,6 +68,29 @@ def test_each_repeatable_call_is_answered_behind_one_address(fault: str, seconds
 
     with SimCluster(Ledger, kinds={"ledger": Ledger}, seed=1) as sim:
         sim.run(main())
+
+
+@pytest.mark.parametrize("silent_dials", [1, 3, 6])
+def test_the_dials_of_a_new_connection_overlap_if_they_meet_a_silent_node(net: Net, silent_dials: int) -> None:
+    """Each backup begins with a new connection."""
+    net.connect("a")
+    net.nodes["a"] = None
+    query(net)
+    while len(net.dialled) < silent_dials:
+        net.advance(0.01)
+        assert net.time() - START_SECONDS < 4
+    net.nodes["a"] = FIRST
+    while "READ" not in [sent.name for sent in net.requests(0.01)]:
+        assert net.time() - START_SECONDS < 4
+    assert len(net.requests(4)) + len([each for each in net.sockets if each.open]) == 1
+
+
+def test_a_silent_address_gets_ever_fewer_dials(net: Net) -> None:
+    net.connect("a")
+    net.nodes["a"] = None
+    net.link.begin(Call(Future(), TargetGroup(), "READ", 30, (), Kind.QUERY))
+    net.advance(100)
+    assert len([at for _, at in net.dialled if at > 20_000]) <= 15
 
 
 def test_a_client_leaves_a_connection_that_its_proxy_has_forgotten(net: Net) -> None:

@@ -1,11 +1,12 @@
 """A busy client sends its writes and its linearizable reads to the leader. Its stale reads still show them (rule 94)."""
 
 import asyncio
+import math
 import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -19,7 +20,9 @@ from paxos.remote.client.failures import Failure, Kind
 from paxos.remote.client.handles import TargetGroup
 from paxos.remote.client.router import BUSY_REQUESTS
 from paxos.remote.rpc.cluster_identity import Identity
+from paxos.remote.rpc.events import MOST_NEW_FEEDS
 from paxos.remote.server import handlers
+from paxos.remote.server.events import Channels
 from paxos.testing import SimCluster
 from ports import free_port
 
@@ -53,6 +56,8 @@ class Scene:
         self.cluster = cluster
         self.sent: list[tuple[str, int]] = []  # the name and the node of each call
         self.far: list[int] = []  # the nodes to which a call takes FAR_SECONDS
+        self.slow_events = False  # whether each EVENTS takes as long
+        self.lost_events = 0  # so many of the next EVENTS fail on their way
 
     async def connect(self) -> None:
         await self.cluster.settle()
@@ -89,7 +94,10 @@ class Scene:
 def simulate(main: Callable[[Scene], Awaitable[None]]) -> None:
     def send(wire: NodeConnection, call: Call) -> None:
         scene.sent.append((call.name, wire.node_id))
-        if wire.node_id in scene.far:
+        if call.name == "EVENTS" and scene.lost_events:
+            scene.lost_events -= 1
+            wire.dialer.loop.call_later(FAR_SECONDS, call.end, paxos.NotAvailable("lost"))
+        elif wire.node_id in scene.far or (call.name == "EVENTS" and scene.slow_events):
             asyncio.get_running_loop().call_later(FAR_SECONDS, original, wire, call)
         else:
             original(wire, call)
@@ -402,10 +410,72 @@ def test_subscriptions_leave_together_before_the_write_that_follows_them(count: 
         subscriptions = [scene.client.events("bell/") for _ in range(count)]
         await scene.client.execute(Till.ring("bell/"))
         sent = [each for each in scene.sent if each[0] in ("EVENTS", "BATCH")]
-        assert sent[:2] == [("EVENTS", scene.own), ("BATCH", scene.own)]
+        assert sent[0] == ("EVENTS", scene.own)
+        assert sent.index(("BATCH", scene.leader)) <= 3  # the channel opens, starts the feeds, and waits for events
         for events in subscriptions:
             assert await events.get(0.5) is not None
             events.close()
+
+    simulate(main)
+
+
+@pytest.mark.parametrize("write", ["execute", "propose"])
+@pytest.mark.parametrize("state", ["opens", "pauses", "breaks", "has many new feeds"])
+def test_a_subscription_gets_the_event_of_the_next_write_whatever_its_channel_does(state: str, write: str) -> None:
+    async def main(scene: Scene) -> None:
+        client = scene.client
+        await client.execute(Till.add())
+        others = [client.events("other/") for _ in range(MOST_NEW_FEEDS if state == "has many new feeds" else 1)]
+        if state == "opens":
+            scene.slow_events = True
+            await asyncio.sleep(0)
+        elif state == "pauses":
+            await others[0].get(0.1)
+            scene.wire(scene.own).end()
+            await asyncio.sleep(0.01)
+        elif state == "breaks":
+            await others[0].get(0.1)
+            scene.lost_events = 1
+        else:
+            scene.slow_events = True
+        events = client.events("bell/")
+        await getattr(client, write)(Till.ring("bell/"))
+        assert await events.get(1) is not None
+
+    simulate(main)
+
+
+def test_writes_wait_only_for_earlier_subscriptions_without_a_cursor_and_keep_their_order() -> None:
+    async def main(scene: Scene) -> None:
+        client, scene.slow_events = scene.client, True
+        _, cursor = await client.read(Till.get(), with_cursor=True)
+        subscriptions, begun = [client.events(after=cursor)], scene.cluster.now
+        await client.propose(Till.add())
+        assert scene.cluster.now - begun < FAR_SECONDS
+        subscriptions.append(client.events())
+        with pytest.raises(paxos.NotAvailable, match="subscription"):
+            await client.propose(Till.add(), timeout=FAR_SECONDS / 4)
+        writes = asyncio.gather(*[client.propose(Till.add()) for _ in range(3)])
+        while not writes.done():
+            subscriptions.append(client.events())
+            await asyncio.sleep(FAR_SECONDS / 4)
+        assert await writes == [2, 3, 4]
+        subscriptions.append(client.events())
+        held = client.propose(Till.add())
+        await client.close()
+        with pytest.raises(paxos.NodeClosed):
+            await held
+
+    simulate(main)
+
+
+def test_a_subscription_that_its_node_refuses_holds_back_no_write(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main(scene: Scene) -> None:
+        monkeypatch.setattr(Channels, "call", Mock(side_effect=paxos.Overloaded("too many")))
+        events = scene.client.events(timeout=math.inf)
+        assert await scene.client.execute(Till.add(), timeout=1) == 1
+        with pytest.raises(paxos.Overloaded):
+            await events.get(1)
 
     simulate(main)
 
