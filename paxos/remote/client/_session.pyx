@@ -340,7 +340,8 @@ cdef class ClientSession(ProcessBound):
         cdef double hand_over = failures.HAND_OVER_SECONDS, grace = failures.GRACE_SECONDS
         cdef Call call
         if probes and self.calls and self.open and self.cluster is not None:
-            if self.probed_at == INFINITY and now >= self.busy_since + second:
+            waited = now - self.busy_since
+            if self.probed_at == INFINITY and (waited >= second or (waited >= failures.QUERY_SECONDS and self.has_query())):
                 self.probed_at = now
                 self.writer.write(PROBE)
         cdef double quiet_since = max(self.received_at, self.busy_since)
@@ -362,6 +363,9 @@ cdef class ClientSession(ProcessBound):
             self.check_queued(now, grace)
         if self.retired and not self.calls:
             self.end()
+
+    cdef bint has_query(self) except -1:
+        return any([(<Call>call).kind is Kind.QUERY for call in self.calls.values()])
 
     cdef withdraw_if_cancelled(self, Call call):
         """Lets the node drop an attempt that still waits in its queue. The attempt gets its answer in any case (rule 91)."""

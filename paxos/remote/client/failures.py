@@ -15,6 +15,8 @@ from paxos.group.tasks.verdict import Verdict, verdict_of
 GRACE_SECONDS: Final = 0.5
 #: A node gets a probe when calls have waited for this long, and is *silent* if no byte comes for as long again.
 SILENT_SECONDS: Final = 1.0
+#: A query brings the probe after this long, because its node may know no leader. That does not shorten the silence.
+QUERY_SECONDS: Final = 0.2
 #: A former leader has this long for a call, because after a transfer it still answers.
 HAND_OVER_SECONDS: Final = 0.1
 #: A write with less time stays at the own node, because it could not outlast a silent leader.

@@ -208,6 +208,23 @@ def test_a_read_leaves_a_node_that_is_cut_off_and_answers_other_calls() -> None:
         sim.run(main())
 
 
+def test_a_read_soon_leaves_a_follower_that_knows_no_leader() -> None:
+    async def main() -> None:
+        await prepare(sim.node(1))
+        leader = (await sim.node(1).leader()).node_id
+        victim, *others = sorted((1, 2, 3), key=lambda node: node == leader)
+        client = await sim.connect(victim, *others)
+        sim.partition([victim], others)
+        read = client.read(GET)
+        async for known in sim.node(victim).leaders():
+            if known is None:
+                break
+        assert await asyncio.wait_for(read, 0.3) == 1
+
+    with SimCluster(Ledger, kinds={"ledger": Ledger}, seed=1) as sim:
+        sim.run(main())
+
+
 def test_a_read_passes_all_nodes_of_a_minority() -> None:
     async def main() -> None:
         await prepare(sim.node(1))
