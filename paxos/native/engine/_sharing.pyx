@@ -6,6 +6,7 @@ worker. Each message on it is a ticket and a number of instances:
 
     from the worker      from the engine
     (ticket, 0)          (ticket, read index), once the watermark has reached that index. It answers all earlier tickets, too
+                         (ticket, -1), as soon as the node knows no leader
     (0, need)            (0, applied), once the node has published a version with at least `need` instances
 
 One *question* to the leader covers the tickets that have arrived before it. A seat has a fixed size, and a round reads it at most
@@ -147,6 +148,18 @@ cdef void _answer_tickets(Sharing *s) noexcept nogil:
         at = s.answered % MOST_ROUNDS
 
 
+cdef void _refuse_tickets(Sharing *s) noexcept nogil:
+    """A node without a leader may be cut off, so the workers should ask another one."""
+    cdef Seat *seat = s.seats
+    cdef int at
+    while seat != NULL:
+        for at in range(MOST_ROUNDS):
+            if seat.tickets[at]:
+                _tell(seat, seat.tickets[at], -1)
+                seat.tickets[at] = 0
+        seat = seat.next
+
+
 cdef void _answer_needs(Sharing *s) noexcept nogil:
     """The engine stores `awaited` and then loads `applied`. Python does the opposite, so one of them sees that a wait is over."""
     cdef Seat *seat
@@ -181,6 +194,8 @@ cdef void _step(HostedGroup *g, const Outbox *out) noexcept nogil:
                 s.confirmed += 1
     store(&s.board.chosen, g.replica.chosen)
     _answer_tickets(s)
+    if not g.replica.leader:
+        _refuse_tickets(s)
 
 
 cdef void _lease(HostedGroup *g, uint64_t need, int64_t until) noexcept nogil:
@@ -201,6 +216,8 @@ cdef void _pump(Host *h, HostedGroup *g) noexcept nogil:
     store(&s.board.wall_offset, h.peer_clocks[<int>NO_ROW].offset)
     store(&s.board.wall_at, h.now)
     _answer_needs(s)
+    if not g.replica.leader:
+        _refuse_tickets(s)
     if s.has_tickets and s.asked - s.answered < MOST_ROUNDS - 1 and (
             s.confirmed == s.asked or max(slack(g.replica, remote_leader(g.replica)), slack_of_voters(g.replica)) > FAR_NS):
         g.own_token = s.tokens[s.asked % MOST_ROUNDS] = next_read_token(h)

@@ -258,6 +258,34 @@ def test_a_node_that_publishes_nothing_gets_only_the_reads_with_a_conflict() -> 
     play(story)
 
 
+def test_a_silent_node_delays_only_the_first_read() -> None:
+    async def story(sim: SimCluster) -> None:
+        async with worker_at(sim, follower := roles(sim)[1]) as worker:
+            sim.cluster.world.pause(follower - 1, 3 * 10**9)
+            begun = sim.now
+            assert [await worker.need() for _ in range(5)] == [NO_INDEX] * 5
+            assert WAIT_SECONDS <= sim.now - begun < 1.5 * WAIT_SECONDS
+
+    play(story)
+
+
+def test_a_read_waits_only_while_its_node_knows_a_leader() -> None:
+    async def story(sim: SimCluster) -> None:
+        leader, follower, third = roles(sim)
+        async with worker_at(sim, follower) as worker:
+            sim.partition([follower], [leader, third])
+            first = asyncio.ensure_future(worker.need())
+            async for known in sim.node(follower).leaders():
+                if known is None:
+                    break
+            assert await asyncio.wait_for(first, 0.21) == NO_INDEX  # a simulated worker looks only so often
+            assert await asyncio.wait_for(worker.need(), 0.01) == NO_INDEX
+            await sim.settle()
+            assert await worker.need() != NO_INDEX
+
+    play(story)
+
+
 def test_a_node_that_is_cut_off_confirms_no_read_and_delays_only_the_first() -> None:
     async def story(sim: SimCluster) -> None:
         leader, *others = roles(sim)
@@ -265,7 +293,7 @@ def test_a_node_that_is_cut_off_confirms_no_read_and_delays_only_the_first() -> 
             sim.partition([leader], others)
             begun = sim.now
             assert [await worker.need() for _ in range(5)] == [NO_INDEX] * 5
-            assert WAIT_SECONDS <= sim.now - begun < 1.5 * WAIT_SECONDS
+            assert sim.now - begun < 1.5 * WAIT_SECONDS
             await sim.node(others[0]).execute(Shop.put(2, 3))
             await sim.settle()
             await sim.sleep(1)
