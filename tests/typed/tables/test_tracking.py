@@ -280,7 +280,8 @@ def test_a_read_waits_only_while_its_node_knows_a_leader() -> None:
                     break
             assert await asyncio.wait_for(first, 0.21) == NO_INDEX  # a simulated worker looks only so often
             assert await asyncio.wait_for(worker.need(), 0.01) == NO_INDEX
-            await sim.settle()
+            sim.heal()
+            await sim.node(follower).wait_ready()
             assert await worker.need() != NO_INDEX
 
     play(story)
