@@ -22,9 +22,6 @@ import importlib
 import sys
 from collections.abc import Sequence
 
-from paxos.cli import pages
-from paxos.group.tasks.garbage import freeze_if_slow
-
 __all__ = ["main"]
 
 
@@ -41,6 +38,8 @@ def _import_command() -> None:
             importlib.import_module(f"paxos.cli.{sys.argv[1]}")
         gc.freeze()
         if sys.argv[1:2] == ["run"]:
+            from paxos.group.tasks.garbage import freeze_if_slow
+
             gc.callbacks.append(freeze_if_slow)
     finally:
         gc.enable()
@@ -65,6 +64,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
             raise
         given = sys.argv[1:] if arguments is None else list(arguments)
         if given[:1] == ["help"]:
-            return pages.print_plain(given[1:])
+            from paxos.cli.pages import print_plain
+
+            return print_plain(given[1:])
         print(f"paxos: the command line needs {error.name}: pip install 'cypaxos[cli]'", file=sys.stderr)
         return 1

@@ -1,6 +1,5 @@
 """The command ``paxos`` itself: finds the subcommand, runs it, and reports its errors."""
 
-import asyncio
 import importlib
 import re
 from collections.abc import Sequence
@@ -11,11 +10,27 @@ import click
 from paxos import ConfigError, PaxosError, SchemaDiffers, VersionRefused, __version__
 from paxos.cli.output import complain
 
-#: Each subcommand is the object ``command`` in the module with its name.
-SUBCOMMANDS: Final = (
-    "admin", "backup", "bench", "certs", "demo", "doctor", "export", "help", "import", "init", "inspect", "member",
-    "recover", "run", "shell", "sim", "sql", "status",
-)  # fmt: skip
+#: Each subcommand is the object ``command`` in the module with its name. With its summary here, the help imports none of them.
+SUBCOMMANDS: Final = {
+    "admin": "Checkpoint, upgrade, repair or drop groups, and set leases.",
+    "backup": "Go back to an earlier state, or save a cluster to a file.",
+    "bench": "Measure a cluster on this machine.",
+    "certs": "Make certificates or a shared secret, for TLS.",
+    "demo": "Kill the leader of three nodes, and check that no write is lost.",
+    "doctor": "Check this machine before it gets a node.",
+    "export": "Write the tables and attributes of a group to a new FILE.",
+    "help": "Show a guide, such as the one for repairs.",
+    "import": "Load JSON, CSV or SQLite into tables.",
+    "init": "Bootstrap a new, empty cluster of running nodes.",
+    "inspect": "Show and check the data of a node or of a backup.",
+    "member": "Change the members of a running cluster, at any of its nodes.",
+    "recover": "Build a new cluster after a majority was lost for good.",
+    "run": "Run one node until SIGTERM or Ctrl-C.",
+    "shell": "Read and correct rows, in Python with your classes.",
+    "sim": "Test a state machine on simulated clusters with random faults.",
+    "sql": "Use replicated SQLite databases.",
+    "status": "Show the whole cluster: members, groups and alarms.",
+}
 #: A URL that was given in place of a file or a name may have a password after its user, or in its query.
 _PASSWORD_IN_URL: Final = re.compile(r"(?i)(:/+[^\s/:]*:)\S+(?=@)|([?&;]\w*(?:pass|pwd|secret|token|sig)\w*=)[^\s&']+")
 
@@ -41,6 +56,10 @@ class _Subcommands(click.Group):
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return list(SUBCOMMANDS)
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        with formatter.section("Commands"):
+            formatter.write_dl([*SUBCOMMANDS.items()])
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name not in SUBCOMMANDS:
@@ -79,9 +98,6 @@ def run(arguments: Sequence[str] | None, command: click.Command = cli) -> int:
     except click.Abort, KeyboardInterrupt:
         complain("paxos: interrupted")
         return 130
-    except asyncio.CancelledError:
-        complain("paxos: terminated")
-        return 143
     except (PaxosError, OSError) as error:
         # Keep the line breaks of these errors: they may show code to copy, or a list of invalid lines.
         has_lines = isinstance(error, ConfigError | SchemaDiffers) or isinstance(error.__cause__, VersionRefused)
@@ -91,5 +107,12 @@ def run(arguments: Sequence[str] | None, command: click.Command = cli) -> int:
         return 1
     except SystemExit as error:
         return error.code if isinstance(error.code, int) else 1
+    except BaseException as error:
+        from asyncio import CancelledError  # this import would take as long as all the rest of `paxos --help`
+
+        if not isinstance(error, CancelledError):
+            raise
+        complain("paxos: terminated")
+        return 143
     # Without its standalone mode, click returns the exit status or the result of the command.
     return status if isinstance(status, int) else 0

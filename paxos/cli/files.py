@@ -7,8 +7,6 @@ import threading
 from collections.abc import Callable, Iterator
 
 import click
-from rich.console import Console
-from rich.progress import BarColumn, Progress, TaskID, TextColumn, TimeRemainingColumn
 
 from paxos import ConfigError
 from paxos.errors import DirectoryInUse
@@ -31,6 +29,12 @@ def refusing() -> Iterator[None]:
 @contextlib.contextmanager
 def showing_progress() -> Iterator[Callable[[str, int, int], None]]:
     """Shows progress on stderr, if stderr is a terminal. Yields a function that updates the bar of a task."""
+    if not sys.stderr.isatty():  # a script need not wait for the import of rich
+        yield lambda what, done, of: None
+        return
+    from rich.console import Console
+    from rich.progress import BarColumn, Progress, TaskID, TextColumn, TimeRemainingColumn
+
     console = Console(stderr=True)
     columns = (
         TextColumn("{task.description}", markup=False),

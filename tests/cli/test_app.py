@@ -1,14 +1,20 @@
 """The command line itself: options, usage errors in one line, exit statuses, and help with an example."""
 
+import asyncio
+import importlib
 import socket
+import subprocess
+import sys
 from pathlib import Path
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
+import click
 import pytest
 
 import paxos
 from commands import complaint, printed, shows
 from paxos.cli import main
+from paxos.cli.app import SUBCOMMANDS, run
 from paxos.cli.params import parse_cluster
 from paxos.listening import listen
 
@@ -50,6 +56,28 @@ def test_wrong_usage_gives_one_line_and_status_2(arguments: list[str], words: st
 def test_without_a_command_the_help_is_shown(capsys: pytest.CaptureFixture[str]) -> None:
     assert main([]) == 2
     assert "Commands:" in capsys.readouterr().err
+
+
+def test_the_help_has_the_first_sentence_of_each_command() -> None:
+    shown = " ".join(printed(0, "--help").split())
+    for name in SUBCOMMANDS:
+        assert f" {name} {importlib.import_module(f'paxos.cli.{name}').command.get_short_help_str(100)} " in shown
+
+
+@pytest.mark.parametrize(
+    ("words", "unused"),
+    [(["--help"], {"asyncio", "rich", "paxos.config", "paxos.cli.run"}), (["export", "-h"], {"rich"})],
+)
+def test_the_start_loads_no_more_than_it_needs(words: list[str], unused: set[str]) -> None:
+    code = "import sys, paxos.cli; assert paxos.cli.main() == 0; print(*sys.modules, file=sys.stderr)"
+    done = subprocess.run([sys.executable, "-E", "-c", code, *words], capture_output=True, text=True, check=True)
+    assert not unused & {*done.stderr.split()}
+
+
+def test_only_a_cancelled_command_counts_as_terminated() -> None:
+    assert run([], click.Command("stopped", callback=Mock(side_effect=asyncio.CancelledError))) == 143
+    with pytest.raises(ZeroDivisionError):
+        run([], click.Command("faulty", callback=Mock(side_effect=ZeroDivisionError)))
 
 
 def test_a_port_in_use_is_reported_before_data_is_written(tmp_path: Path) -> None:

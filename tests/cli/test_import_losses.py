@@ -5,7 +5,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from decimal import Decimal
@@ -176,7 +176,16 @@ def test_a_name_is_no_markup_for_the_progress_bar(node: paxos.SyncNode) -> None:
     group = node.create_group("files[/tmp]", kind="shop", timeout=DEADLINE)
     group.tables(Shop).change(group.tables(Shop).to_insert("items", 1, ITEMS[1]))
     words = sys.executable, "-m", "paxos", "export", "a.jsonl", "--group", "files[/tmp]", *AT
-    output_of(*words, env=os.environ | {"FORCE_COLOR": "1", "TTY_COMPATIBLE": "1", "TERM": "xterm"})
+    screen, terminal = os.openpty()
+    with open(screen, "rb", 0) as shown, open(terminal, "wb") as stderr:
+        environment = os.environ | {"TTY_COMPATIBLE": "1", "TERM": "xterm", "COLUMNS": "100"}
+        with subprocess.Popen(words, stderr=stderr, env=environment) as process, suppress(OSError):
+            stderr.close()
+            text = b""
+            while more := shown.read(1 << 16):  # Linux ends the text of a terminal with an error
+                text += more
+    assert process.returncode == 0
+    assert b"reading group 'files[/tmp]'" in text
     assert Path("a.jsonl").exists()
 
 
