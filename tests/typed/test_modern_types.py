@@ -8,11 +8,11 @@ import msgspec
 import pytest
 
 import paxos
-from paxos.offline.exports.columns import Columns
+from paxos.offline.exports._columns import Columns
+from paxos.offline.exports._json_reader import JsonReader
+from paxos.offline.exports._json_writer import JsonWriter
 from paxos.offline.exports.exact_json import parse_json
 from paxos.offline.exports.header import MachineHeader
-from paxos.offline.exports.json_reader import JsonReader
-from paxos.offline.exports.json_writer import JsonWriter
 from paxos.offline.json_data import to_json
 from paxos.testing import SimCluster
 from paxos.typed.codec.class_codec import ClassCodec, TolerantCodec
@@ -173,7 +173,8 @@ def test_extra_items_come_from_further_columns() -> None:
     cls, row = store("Dates", "{'name': 'a', 'due': DAY}")
     columns = Columns((reader := JsonReader(cls)).types, "rows")
     assert [*columns.fields] == ["name"]
-    assert reader.value("rows", columns.row_data({"name": "a", "due": "2027-01-02", "end": ""}, is_csv=True)) == row
+    cells = {"id": "1", "name": "a", "due": "2027-01-02", "end": ""}
+    assert reader.value("rows", columns.foreign(cells, ["id"], is_csv=True, is_sqlite=False)[1]) == row
 
 
 def test_an_alias_may_name_the_keys_of_a_table_and_of_an_index() -> None:

@@ -8,7 +8,7 @@ from itertools import islice
 from typing import Any, Final
 
 from paxos.errors import listed
-from paxos.offline.exports.columns import Columns
+from paxos.offline.exports._columns import Columns
 from paxos.offline.exports.csv_cells import Notations, unguarded
 from paxos.offline.exports.exact_json import duplicate_in
 from paxos.offline.exports.import_file import ImportFile, Record

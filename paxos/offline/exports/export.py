@@ -13,10 +13,10 @@ from typing import Any, BinaryIO, Final
 import msgspec
 
 from paxos.errors import ConfigError, PaxosError, StorageError, group_title, listed
-from paxos.offline.exports.columns import Columns
+from paxos.offline.exports._columns import Columns
+from paxos.offline.exports._json_writer import JsonWriter
 from paxos.offline.exports.growing_file import GrowingFile
 from paxos.offline.exports.header import FORMAT, Header, MachineHeader, title
-from paxos.offline.exports.json_writer import JsonWriter
 from paxos.offline.exports.spooled_state import SpooledState
 from paxos.offline.moments import time_text
 from paxos.offline.rehearsal import Rehearsal, replayed
@@ -110,8 +110,9 @@ class Export:
         for name, value, assigned in self._attributes():
             file.write(_encode({"attribute": name, "value": value, "assigned": assigned}) + b"\n")
         for machine, table in self._tables():
+            name = title(machine, table)
             for key, value in self._rows(machine, table, growing):
-                file.write(_encode({"table": title(machine, table), "key": key, "value": value}) + b"\n")
+                file.write(_encode({"table": name, "key": key, "value": value}) + b"\n")
         file.write(_encode({"end": True}) + b"\n")
 
     def write_sqlite(self, file: BinaryIO) -> None:

@@ -11,10 +11,10 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from paxos.errors import listed, shell_command
+from paxos.offline.exports._json_reader import JsonReader
 from paxos.offline.exports.header import title
 from paxos.offline.exports.import_file import ImportFile
 from paxos.offline.exports.import_table import ImportTable
-from paxos.offline.exports.json_reader import JsonReader
 from paxos.typed.codec.classes import describe
 from paxos.typed.codec.stored_names import retired_of, stored_name
 from paxos.typed.declarations import rules_of

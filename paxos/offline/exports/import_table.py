@@ -13,12 +13,12 @@ from functools import cached_property
 from typing import Any
 
 from paxos.errors import listed, shell_command
-from paxos.offline.exports.columns import EXACT, Columns
+from paxos.offline.exports._columns import EXACT, Columns
+from paxos.offline.exports._json_reader import JsonReader
 from paxos.offline.exports.csv_cells import BINARY, Notations
 from paxos.offline.exports.csv_file import CsvFile
 from paxos.offline.exports.header import title
 from paxos.offline.exports.import_file import FILE_ERRORS, ImportFile, Record
-from paxos.offline.exports.json_reader import JsonReader
 from paxos.typed.codec.classes import describe
 from paxos.typed.codec.stored_names import stored_name
 from paxos.typed.declarations import rules_of
@@ -110,22 +110,13 @@ class ImportTable:
                 f"the row is from an export, and only {EXACT} has all digits and types. Import the export itself, without "
                 "--key. You may delete or change its rows first"
             )
-        if missing := [name for name in key_names if name not in record]:
-            raise ValueError(f"--key names {listed(missing)}, but the row has only {listed([*record]):.300}")
-        columns = self._columns
-        key = columns.key_data([record[name] for name in key_names], is_csv=file.is_csv, is_sqlite=file.is_sqlite)
-        row: Any = {name: each for name, each in record.items() if name in columns.fields or name not in key_names}
-        if file.is_csv or file.is_sqlite:
-            row = columns.row_data(row, is_csv=file.is_csv)
-        elif not columns.fields:
-            if len(row) > 1:
-                raise ValueError(f"the rows have no fields, so they take one value, but not {listed([*row]):.300}")
-            row = next(iter(row.values()), None)
+        key, row = self._columns.foreign(record, key_names, file.is_csv, file.is_sqlite)
         try:
             self._add(file.place, key, row)
         except ValueError as error:
-            unknown = [shell_command("", skip=name) for name in record if name not in (*columns.fields, *key_names)]
-            if columns.fields and unknown:
+            fields = self._columns.fields
+            unknown = [shell_command("", skip=name) for name in record if name not in (*fields, *key_names)]
+            if fields and unknown:
                 raise ValueError(f"{error}. Rename unknown columns, or add{''.join(unknown):.300}") from None
             raise
 

@@ -5,11 +5,11 @@ import cmath
 import contextlib
 import re
 from collections.abc import Callable, Mapping
-from datetime import date, datetime, time, timedelta
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from fractions import Fraction
 from typing import Any, Final
-from uuid import UUID
+from uuid import UUID, SafeUUID
 
 import msgspec
 
@@ -39,13 +39,15 @@ _PARSERS: Final[dict[str, Callable[[str], object]]] = {
 }
 _DAY: Final = r"\d{4}-?(\d\d-?\d\d|W\d\d-?\d)"
 _CLOCK: Final = r"\d\d(:?\d\d(:?\d\d([.,]\d{1,6}0*)?)?)?( ?(Z|[+-]\d\d(:?[0-5]\d){0,2}))?"
-#: Python accepts more. It cuts off nanoseconds, reads "10:30.5" as half a second, and the zone of a date as a time.
-_ISO_FORMS: Final = {
-    "datetime.date": re.compile(_DAY),
-    "datetime.time": re.compile(f"T?{_CLOCK}"),
-    "datetime.datetime": re.compile(f"{_DAY}([Tt ]{_CLOCK})?"),
-}
+_DATE, _TIME, _DATETIME = map(re.compile, (_DAY, f"T?{_CLOCK}", f"{_DAY}([Tt ]{_CLOCK})?"))
 _UNIT_SECONDS: Final = {"D": 86400, "H": 3600, "M": 60, "S": 1}
+#: Each says whether a value surely comes back from its text. So an export need not try that.
+FITS_ITS_TEXT: Final[dict[type, Callable[[Any], bool]]] = {
+    **dict.fromkeys((bytes, date), lambda _: True),
+    Decimal: lambda value: len(str(value)) <= _LONGEST_TEXT_CHARS,
+    UUID: lambda value: value.is_safe is SafeUUID.unknown,
+    datetime: lambda value: not value.fold and (value.tzinfo is None or value.tzinfo is UTC),
+}
 
 
 def has_text(name: str) -> bool:
@@ -53,11 +55,13 @@ def has_text(name: str) -> bool:
     return name in _PARSERS or (name.startswith(("pydantic.", "pydantic_core.")) and name.endswith(("Url", "Dsn")))
 
 
-def _text(value: Any) -> str:
-    if isinstance(value, datetime):  # pandas takes the format from the first row, and silently makes NaT of others
-        return value.isoformat(timespec="microseconds")
-    if isinstance(value, bytes | timedelta):
-        return str(msgspec.to_builtins(value))
+def text_writer(cls: type) -> Callable[[Any], str]:
+    if issubclass(cls, datetime):  # pandas takes the format from the first row, and silently makes NaT of others
+        return lambda value: value.isoformat("T", "microseconds")
+    return msgspec.to_builtins if issubclass(cls, bytes | timedelta | UUID) else _text
+
+
+def _text(value: object) -> str:
     try:
         return str(value).encode(errors="replace").decode()
     except ValueError:  # Python limits the digits of a number
@@ -69,23 +73,25 @@ def _decoded(class_name: str, text: str) -> object:
     return leaf.decode(text.encode())
 
 
-def _is_exact(name: str, text: str, value: object) -> bool:
-    """Whether a parser has kept all that a text says. A float may be the nearest one."""
-    if name in _ISO_FORMS:
-        return bool(_ISO_FORMS[name].fullmatch(text))
-    if isinstance(value, timedelta):
-        parts = re.findall(r"([\d.]+)([DHMS])", text.upper())
-        seconds = sum(Fraction(number) * _UNIT_SECONDS[unit] for number, unit in parts)
-        return seconds * 10**6 == abs(value) // timedelta(microseconds=1)
-    if isinstance(value, bytes):
-        return _text(value) == text
-    if isinstance(value, UUID):
-        return value.hex in text.lower().replace("-", "")
-    if isinstance(value, (float, complex)) and cmath.isinf(value):
-        return "inf" in text.lower()
-    if isinstance(value, (int, float, complex, Decimal, Fraction)):
-        return "_" not in text  # only Python reads "2026_01" as a number
-    return True
+def _has_all_digits(text: str, value: timedelta) -> bool:
+    parts = re.findall(r"([\d.]+)([DHMS])", text.upper())
+    seconds = sum(Fraction(number) * _UNIT_SECONDS[unit] for number, unit in parts)
+    return seconds * 10**6 == abs(value) // timedelta(microseconds=1)
+
+
+#: Each says whether a parser has kept all that a text says. A float may be the nearest one.
+_IS_EXACT: Final[dict[str, Callable[[str, Any], object]]] = {
+    # Python accepts more. It cuts off nanoseconds, reads "10:30.5" as half a second, and the zone of a date as a time.
+    "datetime.date": lambda text, _: _DATE.fullmatch(text),
+    "datetime.time": lambda text, _: _TIME.fullmatch(text),
+    "datetime.datetime": lambda text, _: _DATETIME.fullmatch(text),
+    "datetime.timedelta": _has_all_digits,
+    "bytes": lambda text, value: msgspec.to_builtins(value) == text,
+    "uuid.UUID": lambda text, value: value.hex in text.lower().replace("-", ""),
+    # Only Python reads "2026_01" as a number.
+    **dict.fromkeys(("int", "decimal.Decimal", "fractions.Fraction"), lambda text, _: "_" not in text),
+    **dict.fromkeys(("float", "complex"), lambda text, x: "inf" in text.lower() if cmath.isinf(x) else "_" not in text),
+}
 
 
 def parse_leaf(name: str, text: str) -> Any:
@@ -94,7 +100,8 @@ def parse_leaf(name: str, text: str) -> Any:
         raise ValueError(f"a {name} has at most {_LONGEST_TEXT_CHARS} characters")
     try:
         if name in _PARSERS:
-            if not _is_exact(name, text, value := _PARSERS[name](text)):
+            value = _PARSERS[name](text)
+            if name in _IS_EXACT and not _IS_EXACT[name](text, value):
                 raise ValueError(text)
             return value
         class_name = name.partition(".")[2]
@@ -110,7 +117,7 @@ def parse_leaf(name: str, text: str) -> Any:
 
 def leaf_json(name: str, value: object) -> dict[str, Any]:
     """Returns the entries that describe a value of the class ``name``."""
-    text, stored = _text(value), _CODEC.encode_row(value)
+    text, stored = text_writer(type(value))(value), _CODEC.encode_row(value)
     with contextlib.suppress(ValueError):
         if _CODEC.encode_row(parse_leaf(name, text)) == stored:
             return {VALUE: text}
@@ -118,13 +125,13 @@ def leaf_json(name: str, value: object) -> dict[str, Any]:
     return {VALUE: text, **zone, STORED: stored.hex()}
 
 
-def is_leaf(value: object) -> bool:
-    return type(value) in (str, bytes, int, float) or leaf_of(type(value)) is not None
+def is_leaf(cls: type) -> bool:
+    return cls in (str, bytes, int, float) or leaf_of(cls) is not None
 
 
 def stored_leaf(name: str, entries: Mapping[str, Any]) -> object:
     """Reverses :func:`leaf_json` for entries with the stored bytes. Raises ValueError."""
     (value,) = _CODEC.decode_call(bytes.fromhex(entries[STORED]), 0, (None,), (STORED,), (Shape("Any"),))
-    if not is_leaf(value) or leaf_json(name, value) != entries:
+    if not is_leaf(type(value)) or leaf_json(name, value) != entries:
         raise ValueError(f"{VALUE} and {STORED} differ. To change the value, remove {STORED} and {_ZONE}")
     return value

@@ -22,12 +22,12 @@ import pytest
 
 import paxos
 from drawn_values import LEAVES, PARIS, STYLES, Arguments, Drawn
-from paxos.offline.exports.columns import Columns
+from paxos.offline.exports._columns import Columns
+from paxos.offline.exports._json_reader import JsonReader
+from paxos.offline.exports._json_writer import JsonWriter
 from paxos.offline.exports.exact_json import parse_json
 from paxos.offline.exports.header import MachineHeader
 from paxos.offline.exports.import_file import FILE_ERRORS
-from paxos.offline.exports.json_reader import JsonReader
-from paxos.offline.exports.json_writer import JsonWriter
 from paxos.typed.tables._transaction import store_of
 from paxos.typed.tables.stored import held_by
 
@@ -267,13 +267,13 @@ def test_columns_that_do_not_fit_the_table_are_refused() -> None:
         with pytest.raises(FILE_ERRORS):
             columns.read({"_key": 1, "_exact": exact})
     with pytest.raises(ValueError, match="needs 1 column"):
-        columns.key_data(["1", "2"], is_csv=True, is_sqlite=False)
+        columns.foreign({"a": "1", "b": "2"}, ["a", "b"], is_csv=True, is_sqlite=False)
     with pytest.raises(ValueError, match="take one column"):
-        columns.row_data({"a": "1", "b": "2"}, is_csv=True)
+        columns.foreign({"id": "1", "a": "1", "b": "2"}, ["id"], is_csv=True, is_sqlite=False)
 
 
 def test_a_row_may_grow_only_by_a_limited_number_of_copies(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos.offline.exports.json_writer._MOST_COPIES", 100)
+    monkeypatch.setattr("paxos.offline.exports._json_writer._MOST_COPIES", 100)
     box, part = owner_of(Any)(), [0] * 99
     round_trip(box, [part] * 2)
     with pytest.raises(ValueError, match="too often"):
@@ -294,14 +294,17 @@ def test_the_stored_names_of_an_export_are_not_renamed_again() -> None:
 def test_the_cells_of_another_program() -> None:
     reader = JsonReader(owner_of(Order))
     cells = {"buyer": "", "due": "", "price": "", "paid": "TRUE", "tags": '["r", "RED"]'}
-    data = Columns(reader.types, "rows").row_data(cells, is_csv=True)
+    _, data = Columns(reader.types, "rows").foreign(cells | {"id": "1"}, ["id"], is_csv=True, is_sqlite=False)
     assert reader.value("rows", data) == Order("", paid=True, tags=[Color.RED] * 2)
 
 
 def test_a_blob_of_another_program_never_becomes_a_text() -> None:
     def read(hint: Any) -> object:
         reader = JsonReader(owner_of(hint))
-        return reader.value("rows", Columns(reader.types, "rows").row_data({"data": b"\xff"}, is_csv=False))
+        _, data = Columns(reader.types, "rows").foreign(
+            {"id": 1, "data": b"\xff"}, ["id"], is_csv=False, is_sqlite=True
+        )
+        return reader.value("rows", data)
 
     assert read(Any) == read(bytes) == b"\xff"
     with pytest.raises(ValueError, match="must be str"):
