@@ -148,13 +148,21 @@ class Seats:
             rows.users.add((user, b"" if user.nopass else digest))  # or each new password would add an entry
             arena, board = rows.files
             reply = encode(self._describe(rows.group))
-            socket.send_fds(sock, [reply], [each.fileno() for each in (arena, file, board, line)])
+            sent = socket.send_fds(sock, [reply], [each.fileno() for each in (arena, file, board, line)])
             undo.pop_all()
+        if sent < len(reply):  # the description names each imported module
+            self._loop.add_writer(sock, self._send_rest, sock, memoryview(reply)[sent:])
         rows.versions.add(page)
         rows.seats[sock] = page
         self._seats[sock] = _Seat(share, rows, rows.arena, line)
         self._budget.add(share, 1)
         self._loop.add_reader(sock, self._leave, sock)
+
+    def _send_rest(self, sock: socket.socket, data: memoryview) -> None:
+        self._loop.remove_writer(sock)
+        with suppress(OSError):  # the worker has left, or the seat has ended
+            if rest := data[sock.send(data) :]:
+                self._loop.add_writer(sock, self._send_rest, sock, rest)
 
     def _describe(self, group: GroupRuntime) -> bytes:
         token = self._runtime.first.engine.node.cluster_token()
@@ -164,6 +172,7 @@ class Seats:
         """Frees a seat whose worker has closed its socket, or has sent anything."""
         seat = self._seats.pop(sock)
         self._loop.remove_reader(sock)
+        self._loop.remove_writer(sock)
         self._budget.add(seat.share, -1)
         seat.rows.leave(sock)
         with sock, seat.line, suppress(OSError):

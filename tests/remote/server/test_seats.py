@@ -153,6 +153,17 @@ async def test_a_seat_follows_the_writes_of_its_group(tmp_path: Path) -> None:
 
 
 @story
+async def test_a_description_may_exceed_the_buffer_of_the_socket(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    modules = {f"package.of.the.user.module_{number}": "0" * 32 for number in range(40_000)}
+    monkeypatch.setattr("paxos.typed.local_classes.modules_of_node", lambda: modules)
+    async with served(tmp_path) as at:
+        seat = await at.seat()
+        await until(lambda: shows(seat, 3, "first"), "the first version")
+
+
+@story
 async def test_a_seat_needs_only_the_socket_of_its_node(tmp_path: Path) -> None:
     async with served(tmp_path, f"unix:{tmp_path}/s") as at:
         assert at.offer not in Path("/proc/net/unix").read_text()  # that socket would pass by the mode of the file
