@@ -231,12 +231,13 @@ class PartialOutcome(PaxosError):
 
     ``outcomes`` has one item for each value, in order. An item is the result of ``apply``, or the error for this value:
     a :class:`Refused`, an :class:`Applied`, a :class:`CommandFailed`, an :class:`OutcomeUnknown`, or an exception that its
-    command declares.
+    command declares. The first error is also the ``__cause__``, so a traceback shows it.
     """
 
     def __init__(self, message: str, outcomes: list[object]) -> None:
         super().__init__(message)
         self.outcomes = outcomes
+        self.__cause__ = next((each for each in outcomes if isinstance(each, BaseException)), None)
 
 
 class ConfigError(PaxosError, ValueError):

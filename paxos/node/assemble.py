@@ -79,7 +79,7 @@ from paxos.node.cluster.kinds import Kinds
 from paxos.node.cluster.leader_scores import LeaderScores
 from paxos.node.cluster.learners import Learners
 from paxos.node.cluster.moved_groups import MovedGroups
-from paxos.node.cluster.versions import Versions
+from paxos.node.cluster.versions import FRAMES_FORMAT, Versions
 from paxos.node.hangs import Hangs
 from paxos.node.maintenance import Maintenance
 from paxos.node.node_runtime import NodeRuntime
@@ -234,6 +234,7 @@ class _GroupBuilder:
         backlog: Backlog | None,
     ) -> None:
         self._backlog = backlog
+        self._stores_frames = lambda: running[0].agreed.format >= FRAMES_FORMAT
         self._slow = slow
         self._run_queue = run_queue
         self._shutdown_checksums = shutdown_checksums
@@ -368,6 +369,7 @@ class _GroupBuilder:
             publisher, self._busy_leaders,
         )  # fmt: skip
         if extension is not None:
+            group.agreed.stores_frames = self._stores_frames
             of_node = platform.salt, platform.call_clock(extension), self._kinds.decimal_context, self._run_queue
             group.lead_with(extension.new_leader_work(GroupHost(group), engine, applier, proposals, *of_node))
             if not platform.simulated:

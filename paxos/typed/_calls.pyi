@@ -70,7 +70,7 @@ class CommandRunner:
     """Runs the commands and timers of one object, each in a transaction and within the time limit.
 
     ``refused(error)`` returns the outcome of a call that does not fit the class. ``failed(what, error)`` gets each undeclared
-    exception of a command. Without ``failed``, :meth:`run` raises it.
+    exception of a command. Without ``failed``, :meth:`run` raises it. Outcomes have frames only if ``stores_frames()``.
     """
 
     def __init__(
@@ -81,6 +81,7 @@ class CommandRunner:
         refused: Callable[[Malformed], bytes],
         failed: Callable[[str, BaseException], object] | None,
         old_callers: OldCallers | None = None,
+        stores_frames: Callable[[], bool] = ...,
     ) -> None: ...
     def run(self, calls: Iterable[bytes], until: int = ..., full_bytes: int = ...) -> list[bytes]:
         """Runs at least one call, and returns the outcomes. After an exception, a leader must drop the object.

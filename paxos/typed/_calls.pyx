@@ -166,13 +166,14 @@ cdef class CommandRunner:
     cdef Decoder calls
     cdef TableTransaction transaction
     cdef Journal journal
-    cdef object machine, results, encode, refused, failed
+    cdef object machine, results, encode, refused, failed, stores_frames
     cdef dict old_callers
 
-    def __init__(self, machine, rules, TableTransaction transaction not None, refused, failed, dict old_callers=None):
+    def __init__(self, machine, rules, TableTransaction transaction not None, refused, failed, dict old_callers=None,
+                 stores_frames=bool):
         self.machine, self.transaction, self.journal = machine, transaction, transaction.journal
         self.calls, self.results, self.encode = rules.commands, rules.results, rules.results.encode_result
-        self.refused, self.failed, self.old_callers = refused, failed, old_callers
+        self.refused, self.failed, self.old_callers, self.stores_frames = refused, failed, old_callers, stores_frames
 
     def run(self, calls, int64_t until=INT64_MAX, int64_t full_bytes=INT64_MAX):
         cdef set lacked = set()
@@ -270,7 +271,7 @@ cdef class CommandRunner:
 
     cdef bytes declared(self, CallPlan plan, error):
         try:
-            outcome = _outcomes.raised(error, _codec_now(self.transaction, self.results))
+            outcome = _outcomes.raised(error, _codec_now(self.transaction, self.results), self.stores_frames())
             if self.journal is not None:
                 self.journal.count(len(outcome))
         except Exception as unsendable:
@@ -283,7 +284,7 @@ cdef class CommandRunner:
             raise error
         label = type(self.machine).__name__ if plan is None else plan.label
         self.failed(f"{label} has raised {type(error).__name__}", error)
-        return self.counted(_outcomes.failed(error, self.results))
+        return self.counted(_outcomes.failed(error, self.results, self.stores_frames()))
 
     cdef bytes counted(self, bytes outcome):
         """No limit refuses these short outcomes, because each call needs one."""

@@ -13,7 +13,8 @@ begins with the byte 0xC1, with which no value begins, and a letter:
 
 The *parts* of an exception are a plain tuple; see :func:`_exception_parts`. The caller may run another release, and the bytes may
 be forged. So the decoder checks the parts, imports nothing, and rebuilds an exception only from classes that are already loaded.
-The last frames travel as one more attribute, so each release can read the parts. Only the leader encodes a command's outcome.
+The last frames and the causes travel as one more attribute, so each release can read the parts.
+Only the leader encodes a command's outcome.
 """
 
 import builtins
@@ -22,7 +23,7 @@ import itertools
 import sys
 from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, Sequence, ValuesView
 from operator import methodcaller
-from types import MappingProxyType, TracebackType
+from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
 from paxos.errors import Applied, CommandFailed, InvalidValue, VersionRefused, error_text
@@ -35,7 +36,7 @@ from paxos.typed.codec.class_codec import ClassCodec
 from paxos.typed.codec.classes import slots_in, type_name
 from paxos.typed.codec.errors import Malformed, MissingResource, TooLarge, Unknown, Unstorable
 from paxos.typed.codec.texts import path_to
-from paxos.typed.frames import frames_of, traceback_of
+from paxos.typed.frames import causes_of, frames_of, with_history
 from paxos.typed.tables.table import SortedMapping
 
 _MARK: Final = b"\xc1"  # no value begins with this byte
@@ -44,7 +45,7 @@ _HEAD_BYTES: Final = 2  # the mark and the letter
 _GROUP_LEVELS: Final = 8  # levels of exception groups
 _LARGEST_ERROR_BYTES: Final = 1 << 20  # the exception of a query may have the whole state in it
 _LARGEST_FAILURE_BYTES: Final = 4000  # small, because the outcome is stored for retries of the call
-_FRAMES: Final = "_paxos_frames"  # the attribute that has the result of `frames_of`
+_FRAMES: Final = "_paxos_frames"  # the attribute that has the causes and the frames
 _PLAIN: Final = ClassCodec((), {})
 _MAIN: Final = "__main__", "__mp_main__"
 _BUILT_IN: Final = {name: cls for name, cls in vars(builtins).items() if name.endswith("Error")}
@@ -162,19 +163,19 @@ def _unsendable(result: object, error: Unstorable) -> bytes:
     return _outcome(_UNSENDABLE, f"its result{path_to(error.value, result)} {error}".encode("utf-8", "replace"))
 
 
-def failed(error: BaseException, codec: ClassCodec) -> bytes:
+def failed(error: BaseException, codec: ClassCodec, has_frames: bool = True) -> bytes:
     """Returns the outcome of a command that has raised an undeclared exception."""
     try:
-        return _bounded_exception(_FAILED, error, codec, _LARGEST_FAILURE_BYTES, 300)
+        return _bounded_exception(_FAILED, error, codec, _LARGEST_FAILURE_BYTES, 300, has_frames)
     except Exception as other:  # for example, no memory is left for a copy of its arguments
         plain = RuntimeError(f"its {type(error).__name__} cannot be sent, because of a {type(other).__name__}")
-        return _bounded_exception(_FAILED, plain, codec, _LARGEST_FAILURE_BYTES, 300)
+        return _bounded_exception(_FAILED, plain, codec, _LARGEST_FAILURE_BYTES, 300, False)
 
 
-def raised(error: BaseException, codec: ClassCodec) -> bytes:
+def raised(error: BaseException, codec: ClassCodec, has_frames: bool = True) -> bytes:
     """Returns the outcome of a command that has raised a declared exception."""
     parts = _exception_parts(error, codec, _GROUP_LEVELS)
-    outcome = _outcome(_RAISED, codec.encode_result(_with_frames(parts, error)))
+    outcome = _with_frames(_RAISED, parts, error if has_frames else None, codec, MAX_RESULT_BYTES)
     if len(outcome) > MAX_RESULT_BYTES >= len(bare := _outcome(_RAISED, codec.encode_result(parts))):
         return bare  # a key keeps only a short outcome, and the frames must not cost a retry its exception
     return outcome
@@ -185,24 +186,29 @@ def raised_by_query(error: BaseException, codec: ClassCodec) -> bytes:
     if isinstance(error, SystemExit):  # the caller would get a BaseException, which `except Exception` lets pass
         text = f"the query has called sys.exit({_safe_repr(error.code)})"
         error = RuntimeError(text).with_traceback(error.__traceback__)
-    return _bounded_exception(_RAISED, error, codec, _LARGEST_ERROR_BYTES, 1000)
+    return _bounded_exception(_RAISED, error, codec, _LARGEST_ERROR_BYTES, 1000, True)
 
 
-def _bounded_exception(letter: bytes, error: BaseException, codec: ClassCodec, largest: int, characters: int) -> bytes:
+def _bounded_exception(
+    letter: bytes, error: BaseException, codec: ClassCodec, largest: int, characters: int, has_frames: bool
+) -> bytes:
     """Cuts an exception of more than ``largest`` bytes down to its classes and the first ``characters`` of its text."""
-    parts = _exception_parts(error, codec, _GROUP_LEVELS)
-    data = codec.encode_result(_with_frames(parts, error))
-    if len(data) > largest:
-        classes = parts[0]
-        text = error_text(error)[:characters]
-        data = codec.encode_result(_with_frames((classes, text, [codec.encode_result(text)], {}, None), error))
-    return _outcome(letter, data)
+    parts, traced = _exception_parts(error, codec, _GROUP_LEVELS), error if has_frames else None
+    if len(outcome := _with_frames(letter, parts, traced, codec, largest)) <= largest:
+        return outcome
+    text = error_text(error)[:characters]
+    return _with_frames(letter, (parts[0], text, [codec.encode_result(text)], {}, None), traced, codec, largest)
 
 
-def _with_frames(parts: Any, error: BaseException) -> Any:
-    if not (frames := frames_of(error)):
-        return parts
-    return *parts[:3], parts[3] | {_FRAMES: _PLAIN.encode_result(frames)}, parts[4]
+def _with_frames(letter: bytes, parts: Any, error: BaseException | None, codec: ClassCodec, largest: int) -> bytes:
+    """Returns an outcome with the frames of ``error``. It also has the causes, if it then stays within ``largest`` bytes."""
+
+    def outcome_with(items: Sequence[object]) -> bytes:
+        added = {_FRAMES: _PLAIN.encode_result(items)} if items else {}
+        return _outcome(letter, codec.encode_result((*parts[:3], parts[3] | added, parts[4])))
+
+    frames, causes = ([], []) if error is None else (frames_of(error), causes_of(error))
+    return whole if causes and len(whole := outcome_with([*causes, *frames])) <= largest else outcome_with(frames)
 
 
 def without_frames(result: object) -> object:
@@ -439,8 +445,8 @@ def _rebuild_exception(
         for cls in named:
             try:
                 values = {key: value(each) for key, each in attributes.items()}
-                traceback = traceback_of(values.pop(_FRAMES, None))
-                return _new_exception(cls, arguments if is_raised_class else [text], values, traceback)
+                history = values.pop(_FRAMES, None)
+                return with_history(_new_exception(cls, arguments if is_raised_class else [text], values), history)
             except TypeError, ValueError, AttributeError, OverflowError:
                 continue  # a compiled class may need more than its arguments
     raise _NoResult(f"it has raised {classes[0][1]}: {text}. This process does not know that class")
@@ -465,9 +471,7 @@ def _command_failed(
     return error
 
 
-def _new_exception(
-    cls: type[BaseException], arguments: list[Any], attributes: dict[str, Any], traceback: TracebackType | None
-) -> BaseException:
+def _new_exception(cls: type[BaseException], arguments: list[Any], attributes: dict[str, Any]) -> BaseException:
     """Makes an exception with the ``__new__`` of its built-in base, so that no constructor of the user runs."""
     built_in: Any = next(each for each in cls.__mro__ if each.__module__ == "builtins")
     error: BaseException = built_in.__new__(cls, *arguments)
@@ -478,4 +482,4 @@ def _new_exception(
             slots[name].__set__(error, value)
         else:
             vars(error)[name] = value
-    return BaseException.with_traceback(error, traceback)
+    return error

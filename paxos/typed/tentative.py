@@ -34,7 +34,8 @@ class Tentative:
     Without a ``machine_class`` it runs no code, and serves only for layouts and backfills.
     Raises TypeError if the layout lacks the class. ``failed(what, error)`` gets each undeclared exception of a command.
 
-    See :class:`CommandRunner` for ``run``, ``wake`` and ``ask``. ``journal`` has the changes of the open write set.
+    See :class:`CommandRunner` for ``run``, ``wake``, ``ask`` and ``stores_frames``.
+    ``journal`` has the changes of the open write set.
     """
 
     def __init__(
@@ -45,6 +46,7 @@ class Tentative:
         failed: Callable[[str, BaseException], object],
         others: int = 0,
         checksum: str = "",
+        stores_frames: Callable[[], bool] = bool,
     ) -> None:
         applied = applied_state(root).pinned()
         if machine_class is None:
@@ -65,8 +67,9 @@ class Tentative:
                 f"the first rows of {machine_class.__name__} are larger than {MOST_WRITE_SET_BYTES:,} bytes. "
                 "Begin with an empty table, and fill it in pages with a command"
             ) from None
-        refused, old_callers = partial(unknown_command, root), bookkeeping_of(root).old_callers
-        runner = CommandRunner(self.machine, rules_of(machine_class), transaction, refused, failed, old_callers)
+        rules, old_callers = rules_of(machine_class), bookkeeping_of(root).old_callers
+        refused = partial(unknown_command, root)
+        runner = CommandRunner(self.machine, rules, transaction, refused, failed, old_callers, stores_frames)
         self.run, self.wake, self.ask = runner.run, runner.wake, runner.ask
 
     def _begin(self, state: StoredState, stored_names: dict[str, bytes], others: int) -> None:

@@ -203,6 +203,14 @@ AGREED: Final[tuple[Mutant, ...]] = (
         hunt="test node/cluster/test_versions.py::test_the_format_rises_only_when_all_members_know_it",
     ),
     Mutant(
+        "frames-stored-early",
+        "38: the outcome of a failed command has frames while an older node may pass them to any user",
+        "node/assemble.py:__init__",
+        "running[0].agreed.format >= FRAMES_FORMAT",
+        "True",
+        hunt="test typed/test_tracebacks.py::test_no_frames_reach_the_log_before_the_upgrade",
+    ),
+    Mutant(
         "mirror-runs-other-code",
         "38: a checkpoint is made with the code that is on the disk now",
         "group/checkpoints/mirror.py:_check_code",

@@ -1,14 +1,18 @@
 """An exception that crosses processes brings its last frames, for a user who may read."""
 
+import re
 import traceback
 from collections.abc import Awaitable, Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 import paxos
 from nodes import DEADLINE, book
+from paxos.node.cluster.versions import Versions
 from paxos.testing import SimCluster
 from paxos.typed import outcomes
 from paxos.typed.codec.class_codec import ClassCodec
@@ -28,6 +32,16 @@ def descend(depth: int, error: Exception) -> int:
 RAISE_LINE = descend.__code__.co_firstlineno + 3
 
 
+def wrap(error: Exception, size: int) -> None:
+    """Raises ``error`` from a ValueError, which comes from an OSError, which comes from that ValueError again."""
+    try:
+        descend(0, ValueError("v" * size))
+    except ValueError as cause:
+        cause.__cause__ = OSError("o" * size)
+        cause.__cause__.__cause__ = cause
+        raise error from cause
+
+
 class Shop(paxos.Replicated):
     orders: int = 0
 
@@ -38,6 +52,14 @@ class Shop(paxos.Replicated):
     @paxos.command(raises=Refusal)
     def refuse(self, size: int = 1) -> int:
         return descend(0, Refusal("r" * size))
+
+    @paxos.command(raises=Refusal)
+    def explain(self, is_declared: bool, size: int = 1) -> None:
+        wrap(Refusal() if is_declared else KeyError("k"), size)
+
+    @paxos.query
+    def why(self) -> None:
+        wrap(KeyError("k"), 1)
 
     @paxos.query
     def price(self, size: int = 1) -> int:
@@ -68,7 +90,7 @@ def frames(error: BaseException) -> list[tuple[str, int | None]]:
     assert not vars(error)
     assert __name__ not in str(error)
     found = traceback.extract_tb(error.__traceback__)
-    return [(each.name, each.lineno) for each in found if each.filename == f"<{__name__} at the node>"]
+    return [(each.name, each.lineno) for each in found if each.filename == f"<{__name__}>"]
 
 
 async def error_of(call: Awaitable[Any]) -> Exception:
@@ -115,6 +137,86 @@ def test_a_query_brings_its_frames_to_a_client(machine: Any, query: Any) -> None
         cluster.run(main())
 
 
+@pytest.mark.parametrize("write", WRITES.values(), ids=WRITES)
+@pytest.mark.parametrize("is_declared", [False, True])
+def test_a_printed_error_shows_the_frames_and_the_causes(write: Callable[[Any, Any], Any], is_declared: bool) -> None:
+    async def main() -> None:
+        client = await cluster.connect(2)
+        for call in (
+            partial(write, cluster.node(1), Shop.explain(is_declared)),
+            partial(write, client, Shop.explain(is_declared)),
+            partial(client.read, Shop.why()),
+        ):
+            text = "".join(traceback.format_exception(await error_of(call())))
+            assert re.search(rf"(?s)OSError: o\n.*line {RAISE_LINE}, in descend\n.*ValueError: v\n.*, in wrap\n", text)
+
+    with SimCluster(Shop, seed=1, on_alarm=lambda alarm: None) as cluster:
+        cluster.run(main())
+
+
+@pytest.mark.parametrize("is_declared", [False, True])
+def test_long_causes_cost_a_key_neither_its_exception_nor_its_frames(is_declared: bool) -> None:
+    error = Refusal("r" * 1700)
+    try:
+        wrap(error, 10_000)
+    except Refusal:
+        outcome = (outcomes.raised if is_declared else outcomes.failed)(error, codec := ClassCodec((), {}))
+    with pytest.raises((Refusal, paxos.CommandFailed), match="r" * 1700) as caught:
+        outcomes.decoded(outcome, "the command", [codec], [Refusal])
+    assert (len(outcome) <= 4096, frames(caught.value)[-1][0]) == (True, "wrap")
+
+
+async def has_frames(group: Any) -> set[bool]:
+    return {bool(frames(await error_of(group.execute(command)))) for command in (Shop.fail(), Shop.refuse())}
+
+
+@pytest.mark.parametrize("old_nodes", [(1, 2, 3), (3,)], ids=["old cluster", "one old first member"])
+def test_no_frames_reach_the_log_before_the_upgrade(old_nodes: tuple[int, ...]) -> None:
+    """A node of format 6 would pass them to any user, also after it has gone back to its release."""
+
+    async def main() -> None:
+        groups = cluster.node(1), await cluster.node(1).create_group("shop", kind="shop")
+        assert [await has_frames(group) for group in groups] == [{False}] * 2
+        for node in old_nodes:
+            await (await cluster.deploy(node)).wait_ready(30)
+        await cluster.sleep(10)
+        groups = cluster.node(1), cluster.node(1).group("shop")
+        assert [await has_frames(group) for group in groups] == [{False}] * 2
+        assert frames(await error_of((await cluster.connect(1)).read(Shop.price())))
+        await cluster.node(1).admin.upgrade()
+        await cluster.settle()
+        assert [await has_frames(group) for group in groups] == [{True}] * 2
+
+    with SimCluster(Shop, kinds={"shop": Shop}, seed=1, on_alarm=lambda alarm: None) as cluster:
+        for node in old_nodes:
+            cluster.node(node)._runtime.first.agreed.newest_format = 6
+        cluster.run(main())
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize("first", [Shop, Plain])
+def test_the_first_command_of_a_new_cluster_has_frames(nodes: int, first: Any) -> None:
+    async def main() -> None:
+        node = cluster.node(1)
+        assert await has_frames(node if first is Shop else await node.create_group("shop", kind="shop")) == {True}
+        assert (await node.status()).format == 7
+
+    with SimCluster(first, kinds={"shop": Shop}, nodes=nodes, seed=1, on_alarm=lambda alarm: None) as cluster:
+        cluster.run(main())
+
+
+def test_a_new_cluster_that_has_missed_its_format_gets_it_later(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        assert await has_frames(cluster.node(1)) == {False}
+        monkeypatch.undo()
+        await cluster.sleep(10)
+        assert await has_frames(cluster.node(1)) == {True}
+
+    monkeypatch.setattr(Versions, "_ask_for_format", Mock(side_effect=paxos.VersionRefused("a member is down")))
+    with SimCluster(Shop, seed=1, on_alarm=lambda alarm: None) as cluster:
+        cluster.run(main())
+
+
 def test_a_deep_stack_and_a_long_text_leave_an_outcome_that_a_key_keeps() -> None:
     async def main() -> None:
         for node in 1, 2:
@@ -141,14 +243,25 @@ def test_frames_never_cost_a_key_its_exception() -> None:
 
 
 @pytest.mark.parametrize(
-    "forged", [None, "text", [1], [("m", "f")], [("m", "f", -1)], [("m", "f", 1 << 40)], [("m\0", "", 0)] * 1000]
+    "forged",
+    [
+        None,
+        "text",
+        [1],
+        [("m", "f")],
+        [("m", "f", -1)],
+        [("m", "f", 1 << 40)],
+        [("m\0", "", 0)] * 1000,
+        [[], [1], ["a", 1]],
+        [["a"]] * 1000,
+    ],
 )
 def test_forged_frames_do_not_hide_the_exception(forged: object) -> None:
     codec, error = ClassCodec((), {}), KeyError("k")
     vars(error)["_paxos_frames"] = forged
     with pytest.raises(KeyError) as caught:
         outcomes.decoded(outcomes.raised_by_query(error, codec), "the query", [codec], None)
-    assert len(traceback.format_exception(caught.value)) < 10 + TRACEBACK_DEPTH
+    assert len(traceback.format_exception(caught.value)) < 15 + TRACEBACK_DEPTH
 
 
 def test_a_failure_says_if_only_the_caller_declares_its_exception() -> None:
@@ -178,6 +291,9 @@ def test_only_a_user_who_may_read_gets_frames(address: str, user: str) -> None:
                 with pytest.raises((Refusal, paxos.CommandFailed, paxos.PartialOutcome)) as caught:
                     write(client.group("shop"), command)
                 assert len(frames(caught.value)) == (2 if user == "tenant" else 0)
+        with pytest.raises(Refusal) as explained:
+            client.group("shop").execute(Shop.explain(True))
+        assert (explained.value.__cause__ is not None) == (user == "tenant")
         for write in WRITES.values():
             with pytest.raises((paxos.InvalidValue, paxos.PartialOutcome)) as refused:
                 write(client, b"bad")

@@ -142,6 +142,8 @@ class Agreed:
         self.changed = False
         #: The earliest steady time in ns at which a state machine wants to be woken, or None.
         self.due: int | None = None
+        #: Returns whether the format of the cluster lets the outcomes of failed commands have frames. A node sets it.
+        self.stores_frames: Callable[[], bool] = bool
         #: The newest format that this build knows.
         self.newest_format = formats.NEWEST_FORMAT
         #: The format of the cluster. It rises only in the first group.

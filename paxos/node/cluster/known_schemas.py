@@ -25,7 +25,7 @@ import contextlib
 import functools
 import logging
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from typing import Final
 
 from paxos.errors import ConfigError, PaxosError, SchemaDiffers, kind_title, shell_command
@@ -61,13 +61,15 @@ class KnownSchemas:
     """The recorded schemas as one node knows them, and the verdict on the node's own schemas.
 
     Use it on the applying thread. Any thread may read the attributes, and call the methods that change nothing.
+    It awaits ``prepare(deadline)`` before it proposes the first schema of the cluster.
     """
 
     def __init__(
-        self, first: GroupRuntime, running: Mapping[int, GroupRuntime], tasks: Tasks, kinds: Kinds, *, on_loopback: bool
-    ) -> None:
+        self, first: GroupRuntime, running: Mapping[int, GroupRuntime], tasks: Tasks, kinds: Kinds,
+        prepare: Callable[[int], Awaitable[None]], *, on_loopback: bool,
+    ) -> None:  # fmt: skip
         self._first, self._running, self._tasks, self._kinds = first, running, tasks, kinds
-        self._on_loopback = on_loopback
+        self._prepare, self._on_loopback = prepare, on_loopback
         self._schema_of_first = schema_of(first.agreed.machines)
         log = first.engine.recovered()
         #: The recorded schemas. They begin as the file's copy, which may be ahead of the first group while that replays its log.
@@ -341,6 +343,8 @@ class KnownSchemas:
                     first.alarms.log(logging.WARNING, "%s", text)
         if not (self.by_kind or first.leads()):  # all nodes of a new cluster begin at once, and one record suffices
             await self._tasks.sleep(first.peers.stretch(ATTEMPT_SECONDS))
+        if not self.by_kind:
+            await self._prepare(first.peers.deadline(ATTEMPT_SECONDS, 4))
         while kinds := self._kinds_to_record():
             with contextlib.suppress(PaxosError):  # the next round tries again
                 record = (self._unrecorded_drops(kinds[0]) or self._record_for(kinds[0])).encode()

@@ -15,7 +15,7 @@ have gone back to an older release since its last entry. So the format is raised
 fresh *report*, which is a message outside the log. A learner gets its vote only if its entry covers the versions in force.
 
 If all nodes that bootstrapped a cluster knew a format, no node needs a way back to an older one. So a call that needs this
-format raises it. Each of these first members remembers the format in the name of an empty file.
+format raises it, and so does a typed class. Each of these first members remembers the format in the name of an empty file.
 
 Each other group learns of a new version through the timestamps in its own log: see :mod:`paxos.node.cluster.timestamps`. Typed
 kinds have recorded schemas in place of versions: see :mod:`paxos.node.cluster.known_schemas`. ``Versions`` owns both parts.
@@ -66,6 +66,8 @@ OVERDUE_NS: Final = 3600 * 10**9
 ANY_LEARNER_ID: Final = 0
 #: The beginning of the name of a file in ``checkpoints/``. The rest is the format that all first members knew.
 BOOTSTRAP_FORMAT_FILE: Final = "founded-"
+#: The outcomes of failed commands have frames from this format on. An older node would pass them to any user (rule 65).
+FRAMES_FORMAT: Final = 7
 
 
 class Versions:
@@ -102,10 +104,11 @@ class Versions:
         # Whether this process bootstraps the cluster, and no value was chosen since.
         self._is_new_cluster = not self.bootstrapped
         self._format_poll: Task | None = None
+        self._allowing_frames: Task | None = None
         found = (re.fullmatch(BOOTSTRAP_FORMAT_FILE + "([0-9]{1,9})", name) for name in self._engine.files().names())
         self._bootstrap_format = max((int(match[1]) for match in found if match), default=0)
         self._catch_up_target: int | None = None  # after this many instances, the node has caught up
-        self.classes = KnownSchemas(first, running, tasks, kinds, on_loopback=on_loopback)
+        self.classes = KnownSchemas(first, running, tasks, kinds, self._allow_frames, on_loopback=on_loopback)
         self._last_state: object = None  # if this changes, all groups need an update
         self._promotable = ANY_LEARNER_ID  # the last argument of `promote_only`
         self._reporting: Task | None = None
@@ -284,6 +287,16 @@ class Versions:
         self._react_to_version_table()
         if not self.starting:
             self._warn_of_pending_upgrades()
+        is_due = self._first.agreed.format < FRAMES_FORMAT <= self._bootstrap_format and self.classes.by_kind
+        if is_due and self._first.leads() and (self._allowing_frames is None or self._allowing_frames.done()):
+            self._allowing_frames = self._tasks.start(self._allow_frames(self._tasks.now() + MAX_WAIT_NS))
+
+    async def _allow_frames(self, deadline: int) -> None:
+        """Gives a new cluster the format for frames. If a member is down or has an older release, ``tend`` tries again."""
+        is_new = self._format_poll is not None and self._is_first_member()
+        if (is_new or self._bootstrap_format >= FRAMES_FORMAT) and self._first.agreed.newest_format >= FRAMES_FORMAT:
+            with contextlib.suppress(PaxosError):
+                await self._raise_format(FRAMES_FORMAT, deadline)
 
     def _warn_of_pending_upgrades(self) -> None:
         table, alarms = self._first.agreed.versions, self._first.alarms
@@ -388,7 +401,7 @@ class Versions:
         try:
             await self._catch_up(deadline)
             try:
-                await self._raise_format(deadline)
+                await self._raise_format(self._first.agreed.newest_format, deadline)
             except VersionRefused as refusal:
                 # New rules need no new format, so a member that is down must not hold them back for this reason.
                 if not await self._raise_versions(deadline, only):
@@ -420,8 +433,7 @@ class Versions:
             await self._await_reports(lambda report: report.asked >= begun, deadline)
             if max([self._bootstrap_format, *(each.bootstrap_format for each in self._reports.values())]) >= needed:
                 with contextlib.suppress(VersionRefused):  # a member is down, or runs an older release
-                    await self._ask_for_format(needed, deadline)
-                    await self._commit(Raise([], needed).encode(), deadline)
+                    await self._raise_format(needed, deadline)
                     logger.warning("a new group or a shared lease has raised the format of the cluster to %d", needed)
         return agreed.format >= needed
 
@@ -433,9 +445,8 @@ class Versions:
                 "Run `paxos admin upgrade` while all nodes run this release, and then set the lease again"
             )
 
-    async def _raise_format(self, deadline: int) -> None:
-        agreed = self._first.agreed
-        if agreed.format < (newest := agreed.newest_format):
+    async def _raise_format(self, newest: int, deadline: int) -> None:
+        if self._first.agreed.format < newest:
             await self._ask_for_format(newest, deadline)
             await self._commit(Raise([], newest).encode(), deadline)
 
@@ -448,7 +459,9 @@ class Versions:
             }
             return [node for node, _ in self.members() if node not in {self._first.node_id, *eligible}]
 
-        if not await self._poll(lambda: not missing(), self._step_deadline(deadline), ask=True):
+        if not await self._poll(
+            lambda: not missing(), self._step_deadline(deadline), ask=True, first=POLL_SECONDS / 32
+        ):
             raise VersionRefused(
                 f"the nodes {missing()} are down, or run an older release of paxos. The format was not raised. Start them "
                 "with this release, or remove them. Then upgrade again"
@@ -538,9 +551,11 @@ class Versions:
         now = self._tasks.now()
         return now + min(MAX_WAIT_NS, (deadline - now) // 2)
 
-    async def _poll(self, condition: Callable[[], bool], deadline: int, *, ask: bool = False) -> bool:
+    async def _poll(
+        self, condition: Callable[[], bool], deadline: int, *, ask: bool = False, first: float = POLL_SECONDS
+    ) -> bool:
         """Returns whether a condition holds by the deadline. With ``ask``, asks the members for reports meanwhile."""
-        async for _ in self._tasks.attempts(deadline, first=POLL_SECONDS, most=POLL_SECONDS):
+        async for _ in self._tasks.attempts(deadline, first=first, most=POLL_SECONDS):
             if condition():
                 return True
             if ask:

@@ -20,7 +20,7 @@ from paxos.remote.rpc.rpcs import BAD_REPLY
 from paxos.typed import outcomes
 from paxos.typed.codec.class_codec import ClassCodec
 from paxos.typed.codec.errors import Malformed, MissingResource
-from paxos.typed.frames import frames_of, traceback_of
+from paxos.typed.frames import causes_of, frames_of, with_history
 
 #: Version of the calls in :mod:`paxos.remote.server.server`. A client sends it first.
 VERSION: Final = 16
@@ -148,7 +148,8 @@ class Raised(PaxosError):
 def with_frames(error: BaseException) -> BaseException:
     """Returns an error that is sent with the frames of its cause, such as an exception of ``validate``."""
     if isinstance(error, PaxosError) and error.__cause__ is not None and (frames := frames_of(error.__cause__)):
-        vars(error := copied(error))[_FRAMES] = _FRAMES + _TABLE.encode_result(frames).hex()
+        history = _TABLE.encode_result([*causes_of(error.__cause__), *frames])
+        vars(error := copied(error))[_FRAMES] = _FRAMES + history.hex()
     return error
 
 
@@ -170,8 +171,8 @@ def decode_error(text: str) -> Exception:
         text, _, frames = text.partition(_FRAMES)
         error = decode_error(text)
         with suppress(ValueError, Malformed, MissingResource):  # as a cause, because retries drop tracebacks
-            traceback = traceback_of(_TABLE.decode_result(bytes.fromhex(frames)))
-            error.__cause__ = Exception("the cause at the node").with_traceback(traceback)
+            history = _TABLE.decode_result(bytes.fromhex(frames))
+            error.__cause__ = with_history(Exception("the cause at the node"), history)
         return error
     name, _, message = text.partition(" ")
     with suppress(ValueError):  # a garbled error counts as an unknown one

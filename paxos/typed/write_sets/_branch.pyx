@@ -90,7 +90,8 @@ cdef class Branch:
         self._timers = {}
         for id_, root in view.machines.items():
             machine_class = type(root) if runs_calls else None
-            self.states[id_] = state = Tentative(root, machine_class, self._context, note_failure, self.size(), view.checksum)
+            self.states[id_] = state = Tentative(root, machine_class, self._context, note_failure, self.size(), view.checksum,
+                                                 agreed.stores_frames)
             self._journals.append(<Journal?>state.journal)
             if machine_class is not None and has_timers(machine_class):
                 self._timers[id_] = Timers(id_, state, self._context, self._running, agreed.pauses.get(id_, {}), note_failure)
