@@ -269,6 +269,7 @@ def test_the_format_rises_only_when_all_members_know_it(monkeypatch: pytest.Monk
         await world.settle()
         assert (await world.node(2).status()).format == old + 1
 
+    monkeypatch.setattr(formats, "NEWEST_FORMAT", old)  # a new cluster of this build would raise its format by itself
     with SimCluster(Bank) as world:
         world.run(story(world))
 

@@ -11,11 +11,12 @@ from unittest.mock import Mock, patch
 import pytest
 
 import paxos
-from nodes import DEADLINE, Cluster, story
+from nodes import DEADLINE, Cluster, book, story
 from paxos.group.tasks.completion import NOBODY
 from paxos.recipes import Lock
 from paxos.remote.client._session import Call
 from paxos.remote.client.connection import NodeConnection
+from paxos.remote.client.direct import WARM_UP_CALLS
 from paxos.remote.client.failures import Failure, Kind
 from paxos.remote.client.handles import TargetGroup
 from paxos.remote.client.router import BUSY_REQUESTS
@@ -443,6 +444,24 @@ def test_a_subscription_gets_the_event_of_the_next_write_whatever_its_channel_do
         assert await events.get(1) is not None
 
     simulate(main)
+
+
+def test_a_thread_gets_the_event_of_its_next_write_although_its_subscriptions_are_slow(tmp_path: Path) -> None:
+    def send(wire: NodeConnection, call: Call) -> None:
+        wire.dialer.loop.call_later(FAR_SECONDS if call.name == "EVENTS" else 0, original, wire, call)
+
+    original, at = NodeConnection.send, f"unix:{tmp_path}/s"
+    with (
+        paxos.SyncNode.open(tmp_path / "data", node_id=1, cluster=book(1), state_machine=Till, serve=at),
+        paxos.connect_sync(at, timeout=DEADLINE) as client,
+    ):
+        for _ in range(2 * WARM_UP_CALLS):  # later writes may take the direct connection
+            client.execute(Till.add(), timeout=DEADLINE)
+        with patch.object(NodeConnection, "send", send):
+            for topic in "opens/", "is open/":
+                events = client.events(topic, timeout=DEADLINE)
+                client.execute(Till.ring(topic), timeout=DEADLINE)
+                assert events.get(DEADLINE) is not None
 
 
 def test_writes_wait_only_for_earlier_subscriptions_without_a_cursor_and_keep_their_order() -> None:
