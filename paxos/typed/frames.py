@@ -12,7 +12,7 @@ from typing import Any, Final
 from paxos.errors import error_text
 
 TRACEBACK_DEPTH: Final = 8
-MOST_CAUSES: Final = 3
+MOST_CAUSE_COUNT: Final = 3
 _CAUSE_DEPTH: Final = 3
 _LONGEST_NAME_CHARS: Final = 60
 _LONGEST_CAUSE_CHARS: Final = 200
@@ -32,7 +32,7 @@ def frames_of(error: BaseException) -> list[tuple[str, str, int]]:
 def causes_of(error: BaseException) -> list[list[object]]:
     """Returns the chain that ``raise ... from`` has made, the direct cause first."""
     causes: list[list[object]] = []
-    while (cause := error.__cause__) is not None and len(causes) < MOST_CAUSES:
+    while (cause := error.__cause__) is not None and len(causes) < MOST_CAUSE_COUNT:
         text = f"{type(cause).__name__}: {error_text(cause)}"[:_LONGEST_CAUSE_CHARS]
         causes.append([text, *frames_of(error := cause)[-_CAUSE_DEPTH:]])
     return causes
@@ -40,9 +40,11 @@ def causes_of(error: BaseException) -> list[list[object]]:
 
 def with_history[E: BaseException](error: E, items: Any) -> E:
     """Gives an error the causes and then the frames in ``items``, which may be forged. Each cause is a plain ``Exception``."""
-    items = items[-MOST_CAUSES - TRACEBACK_DEPTH :] if type(items) is list else []
+    items = items[-MOST_CAUSE_COUNT - TRACEBACK_DEPTH :] if type(items) is list else []
     effect: BaseException = error
-    for text, *frames in [each for each in items[:MOST_CAUSES] if type(each) is list and each and type(each[0]) is str]:
+    for text, *frames in [
+        each for each in items[:MOST_CAUSE_COUNT] if type(each) is list and each and type(each[0]) is str
+    ]:
         cause = Exception(text).with_traceback(_traceback_of(frames))
         object.__setattr__(effect, "__cause__", cause)  # the user's class may be frozen
         effect = cause
