@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from harness import probes, shops
+from harness import shops
 from harness.nodes import Nodes
 from harness.report import Report
 from harness.rows import ROWS_PER_CALL, STYLES, VALUES, filled_store, row_class
@@ -27,27 +27,6 @@ def report_medians(report: Report, seconds: str, rounds: Sequence[Mapping[str, f
     """``seconds`` names the reported time."""
     figures = {name: statistics.median(each[name] for each in rounds) for name in rounds[0]}
     report.times("tables", (each[seconds] for each in rounds), figures)
-
-
-def processor_time(nodes: Nodes) -> float:
-    return sum(each["cpu"] for each in nodes.call_at(nodes.members, probes.usage).values())
-
-
-@pytest.mark.parametrize("clients", [1000, 1])
-@pytest.mark.parametrize("command", ["put", "change"])
-def test_calls(report: Report, start_nodes: Callable[..., Nodes], tiny: bool, command: str, clients: int) -> None:
-    """Each call puts 100 bytes, or changes a field."""
-    rows, rounds, seconds = (1000, 1, 0.03) if tiny else (100_000, 15, 0.5) if clients > 1 else (100_000, 75, 0.1)
-    nodes = start_nodes(shops.Shop)
-    nodes.members[nodes.leader()].call(shops.fill, rows=rows)
-
-    def measure() -> dict[str, float]:
-        leader, before = nodes.members[nodes.leader()], processor_time(nodes)
-        found = leader.call(shops.execute, command=command, rows=rows, clients=clients, seconds=seconds)
-        cost = (processor_time(nodes) - before) / found["all_calls"]
-        return {"calls_per_s": found["calls"] / found["seconds"], "p50_ms": found["p50_ms"], "cpu_s": cost}
-
-    report_medians(report, "cpu_s", [measure() for _ in range(rounds)])
 
 
 @pytest.mark.parametrize("style", STYLES)
@@ -77,30 +56,6 @@ def test_row(report: Report, tiny: bool, style: str) -> None:
     change, scan, limit = (statistics.median(each) * 1e6 for each in columns)
     figures = {"change_cpu_us": change, "scan_cpu_us": scan, "msgspec_cpu_us": limit, "ratio": change / limit}
     report.times("rows", columns[0], figures)
-
-
-def test_million_rows(report: Report, tmp_path: Path, tiny: bool) -> None:
-    """The memory, a start and a scan. The cost of an empty node does not count."""
-    rows = 1000 if tiny else 1_000_000
-
-    def measure() -> dict[str, float]:
-        with Nodes(tmp_path / "nodes", shops.Shop) as nodes:
-            node = nodes.members[nodes.follower()]
-            empty = node.call(probes.usage)
-            node.call(shops.grow, rows=rows)
-            grown = node.call(probes.usage)
-            scan = statistics.median(node.call(shops.scan, rows=rows) for _ in range(5))
-            node.call(shops.admin, action="checkpoint")
-            node.close()
-            node.start()
-            started = node.call(probes.usage)
-            node.call(shops.scan, rows=rows)
-        return {
-            "grown_MB": grown["mb"] - empty["mb"], "started_MB": started["mb"] - empty["mb"], "scan_cpu_s": scan,
-            "start_cpu_s": started["cpu"] - empty["cpu"], "start_with_imports_cpu_s": started["cpu"],
-        }  # fmt: skip
-
-    report_medians(report, "scan_cpu_s", [measure()])
 
 
 def test_longest_pause(report: Report, tmp_path: Path, tiny: bool) -> None:

@@ -64,6 +64,7 @@ def caller(
         "failing command": failing,
         "1 % fail": lambda: method(put(n), **options) if (n := next(numbers)) % 100 else failing(),
         "command": lambda: method(put(next(numbers)), **options),
+        "commands": lambda: method([put(number) for number in itertools.islice(numbers, batch)], **options),
         "command, key": lambda: method(put(n := next(numbers)), key=f"{prefix}{n}", **options),
         "command, deadline": lambda: method(put(next(numbers)), timeout=5 + 25 * random.random()),
         "query, deadline": lambda: method(Store.get(next(numbers) % keys), timeout=5 + 25 * random.random()),
@@ -154,7 +155,7 @@ async def run(
 ) -> dict[str, Any]:
     """Runs a load, and returns its figures. The clients are spread over ``groups``, or use the first group.
 
-    ``size`` is the size of a value in bytes, and ``batch`` the number of values in a call of ``propose_many``.
+    ``size`` is the size of a value in bytes, and ``batch`` the number of values in a list.
     ``options`` go to each call. The rate and the latencies are those of the window. ``all_values`` also counts the
     warm-up and the calls that ended after the window. So it matches the growth of the counters of the nodes.
     """

@@ -51,10 +51,6 @@ class Shop(paxos.Replicated):
             self.products[f"p{key}"] = Product(f"customer {key}", 1000 + key, Decimal(key) / 100, [key, 2, 3])
 
     @paxos.query
-    def stock(self) -> int:
-        return sum(product.stock for product in self.products.values())
-
-    @paxos.query
     def watch(self) -> None:
         """For ``paxos run``, which takes no requests of the harness."""
         watch_loop(None)
@@ -75,12 +71,6 @@ async def add(node: paxos.Node, first: int, rows: int) -> None:
 async def grow(node: paxos.Node, rows: int) -> None:
     for first in range(0, rows, ROWS_PER_COMMAND):
         await add(node, first, rows)
-
-
-async def fill(node: paxos.Node, rows: int) -> None:
-    await grow(node, rows)
-    for first in range(0, rows, ROWS_PER_COMMAND):
-        await node.execute_many([Shop.put(key, bytes(100)) for key in range(first, first + ROWS_PER_COMMAND)])
 
 
 async def execute(node: paxos.Node, command: str, rows: int, clients: int, seconds: float) -> dict[str, Any]:
@@ -119,12 +109,6 @@ async def trickle(node: paxos.Node, writes: int) -> dict[str, int]:
         write = _tenants[number % len(_tenants)].execute(Shop.change(number % TENANT_ROWS), timeout=300)
         await asyncio.gather(write, asyncio.sleep(1 / WRITES_PER_SECOND))
     return {"all_calls": writes}
-
-
-async def scan(node: paxos.Node, rows: int) -> float:
-    begun = time.thread_time()
-    assert await node.read(Shop.stock(), timeout=300) == rows * (rows + 1999) // 2
-    return time.thread_time() - begun
 
 
 async def admin(node: paxos.Node, action: str, **options: float) -> int:

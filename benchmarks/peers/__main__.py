@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import math
 import sys
 from collections.abc import Collection, Mapping
 from dataclasses import replace
@@ -16,6 +17,8 @@ from paxos.cli.bench import BenchFailed
 from paxos.config import Options
 
 from . import plots, sharing, tables
+from .features.catalog import COMMAND_LINE, FEATURES, INTERFACES, ROWS, SIZE_FACTOR
+from .features.rounds import FeatureRun
 from .links import compare
 from .loads import ALONE, LOADS, LONG, MIXES, WAREHOUSES
 from .programs import BUILD, TOP, Missing
@@ -28,7 +31,10 @@ from .workers import WorkerRun
 OURS = ours("", TOP, {})
 #: Published figures are medians of at least so many windows.
 WINDOWS = 5
+#: The fields of ``Results`` that can be measured and published alone.
+PARTS = ("tpcc", "workers", "features", "batches")
 TPCC_PARTS = (ALONE, *WAREHOUSES)
+ALL_INTERFACES = (*INTERFACES, COMMAND_LINE)
 FOLDER = click.Path(file_okay=False, path_type=Path)
 
 
@@ -41,7 +47,7 @@ def pick(option: str, given: str | None, known: Collection[str]) -> list[str]:
 
 
 def select(
-    systems: str | None, loads: str | None, checkout: Path | None, option: Collection[str], calls: bool
+    systems: str | None, loads: str | None, checkout: Path | None, option: Collection[str], calls: bool, batches: bool
 ) -> dict[str, System]:
     known = dict(OURS)
     if checkout:
@@ -61,9 +67,10 @@ def select(
             raise click.BadParameter(message, param_hint="--option") from None
         known |= ours("tuned", TOP, options)
     known = in_order(known | PEERS)
-    if calls:
+    if calls or batches:
+        needed = tables.CALL_WINDOWS if calls else tables.BATCH_WINDOWS
         known = {
-            name: replace(system, loads=tuple(load for load in system.loads if (name, load) in tables.CALL_WINDOWS))
+            name: replace(system, loads=tuple(load for load in system.loads if (name, load) in needed))
             for name, system in known.items()
         }
     wanted = pick("--loads", loads, LOADS)
@@ -88,17 +95,32 @@ def check_complete(results: Results, loads: Mapping[str, Collection[str]]) -> No
                 )
 
 
+def check_features(run: Results) -> None:
+    """A slow feature has fewer windows than the others, so the run must only have asked for enough."""
+    if run.rounds < WINDOWS:
+        raise click.ClickException(f"The documents are unchanged: --publish needs --windows={WINDOWS} or more.")
+    for name, feature in FEATURES.items():
+        for interface in feature.interfaces:
+            if math.isnan(tables.measured(run, interface, f"{name} large", "cpu_us")):
+                raise click.ClickException(
+                    f"The documents are unchanged: the {interface} has no window of {name}. --publish needs a complete run."
+                )
+
+
 def write_documents(results: Results) -> None:
-    """Publishes TPC-C, the workers, the other loads, or several of these. A part that has not run keeps its figures."""
+    """Publishes the parts that have run. The others keep their figures."""
     folder = TOP / "docs/explanation/peers"
     published = msgspec.json.decode((folder / "results.json").read_bytes(), type=Results)
+    parts = {name: part for name in PARTS if (part := getattr(results, name))}
+    if problems := [problem for part in parts.values() for problem in part.problems]:
+        raise click.ClickException(f"The documents are unchanged: {problems[0]}")
+    if results.features:
+        check_features(results.features)
+    for name, load in tables.BATCH_WINDOWS if results.batches else ():
+        check_complete(results.batches, {name: [load]})
     if tpcc := results.tpcc:
-        if tpcc.problems:
-            raise click.ClickException(f"The documents are unchanged: {tpcc.problems[0]}")
         check_complete(tpcc, {"tables": [ALONE], "client": [f"{warehouses}x1" for warehouses in WAREHOUSES]})
     if workers := results.workers:
-        if workers.problems:
-            raise click.ClickException(f"The documents are unchanged: {workers.problems[0]}")
         check_complete(
             workers, {"workers": MIXES, "postgresql-workers": [name for name in MIXES if not MIXES[name][1].peer]}
         )
@@ -109,13 +131,13 @@ def write_documents(results: Results) -> None:
             results, systems={name: each for name, each in results.systems.items() if name in loads}
         )
         plots.draw(results, folder)
-    results = msgspec.structs.replace(
-        results if results.systems else published, tpcc=tpcc or published.tpcc, workers=workers or published.workers
-    )
+        published.batches = None  # this run has newer figures
+    kept = {name: getattr(published, name) for name in PARTS}
+    results = msgspec.structs.replace(results if results.systems else published, **kept | parts)
     results.save(folder / "results.json")
-    for page in (TOP / "README.md", folder.with_suffix(".md")):
+    for page in (TOP / "README.md", folder.with_suffix(".md"), folder.with_name("features.md")):
         page.write_text(tables.fill(page.read_text(), results))
-    print(f"README.md and {folder}.md have the new results.")
+    print(f"README.md and the pages in {folder.parent} have the new results.")
 
 
 def refuse_options(names: Collection[str], reason: str) -> None:
@@ -126,10 +148,15 @@ def refuse_options(names: Collection[str], reason: str) -> None:
 
 def report(results: Results, out: Path) -> None:
     if results.systems:
-        parts = (tables.details, tables.conditions, tables.calls, tables.services, tables.long)
+        parts = (tables.details, tables.conditions, tables.calls, tables.services, tables.batches, tables.long)
         print(*(part(results) for part in parts), *results.problems, sep="\n\n")
         plots.draw(results, out)
         print(f"\nThe plots are in {out}.\n")
+    if results.batches:
+        print(tables.batches(results), *results.batches.problems, sep="\n\n")
+    if results.features:
+        parts = (tables.features, tables.features_against_own, tables.features_details)
+        print(*(part(results) for part in parts), *results.features.problems, sep="\n\n")
     if results.workers:
         print(tables.workers_details(results), tables.workers(results), *results.workers.problems, sep="\n\n")
     if results.tpcc:
@@ -161,6 +188,9 @@ Examples:
   make peers
   make peers ARGS=--calls
   make peers ARGS=--links
+  make peers ARGS="--batches --publish"
+  make peers ARGS="--features --publish"
+  make peers ARGS="--features load.csv,new_index --rows 1000000"
   make peers ARGS="--tpcc --publish"
   make peers ARGS="--tpcc alone,1 --scale 0.1"
   make peers ARGS="--loads long --long 60"
@@ -176,6 +206,16 @@ Examples:
 @click.option("--systems", metavar="A,B", help=f"Some of: {', '.join(OURS | PEERS)}.  [default: all]")
 @click.option("--loads", metavar="A,B", help=f"Some of: {', '.join(LOADS)}.  [default: all]")
 @click.option("--calls", is_flag=True, help="Measure only what the table of calls needs.")
+@click.option(
+    "--batches", is_flag=True, help="Measure only a lone write, execute_many and 100 groups, beside dragonboat."
+)
+@click.option("--features", is_flag=False, flag_value=",".join(FEATURES), metavar="[A,B]",
+              help=f"Measure only the features beside their peers, or some of them: {', '.join(FEATURES)}.")  # fmt: skip
+@click.option(
+    "--interfaces", metavar="A,B", help=f"For the features, some of: {', '.join(ALL_INTERFACES)}.  [default: all]"
+)
+@click.option("--rows", type=click.IntRange(SIZE_FACTOR), default=ROWS, show_default=True,
+              help="The larger size of the features.")  # fmt: skip
 @click.option("--links", is_flag=True, help="Measure only distance and thin links, beside etcd. Takes only --data.")
 @click.option("--tpcc", is_flag=False, flag_value=",".join(TPCC_PARTS), metavar="[A,B]",
               help="Measure only TPC-C, or some of its parts: alone (beside sqlite3), 1 and 4 (warehouses).")  # fmt: skip
@@ -190,7 +230,8 @@ Examples:
 @click.option("--option", multiple=True, metavar="NAME=VALUE",
               help="Add the library with this option of Node.open, as tuned-asyncio and so on.")  # fmt: skip
 @click.option("--windows", type=click.IntRange(1), default=WINDOWS, show_default=True, help="Windows for each figure.")
-@click.option("--seconds", type=click.FloatRange(0.1), default=1.3, show_default=True, help="Length of a window.")
+@click.option("--seconds", type=click.FloatRange(0.1), default=1.3, show_default=True,
+              help="Length of a window. Those of the features take a twentieth.")  # fmt: skip
 @click.option("--warmup", type=click.FloatRange(0), default=0.3, show_default=True, help="Seconds before a window.")
 @click.option("--long", type=click.FloatRange(0.1), default=300, show_default=True, help="Seconds of the long run.")
 @click.option("--data", type=FOLDER, default=BUILD, help="A directory on the disk to measure.  [default: build/peers]")
@@ -205,6 +246,9 @@ def main(
     links: bool,
     tpcc: str | None,
     workers: str | None,
+    features: str | None,
+    interfaces: str | None,
+    rows: int,
     shared_rows: bool,
     scale: float,
     windows: int,
@@ -228,15 +272,25 @@ def main(
         else:
             data.mkdir(parents=True, exist_ok=True)
             file = out / "results.json"
-            everything = not (tpcc or workers or any(chosen.values()))
+            everything = not (tpcc or workers or features or any(chosen.values()))
             if tpcc:
                 refuse_options(chosen, "--tpcc has its own systems and loads.")
             if workers:
                 refuse_options(chosen.keys() - {"checkout"}, "--workers has its own systems and loads.")
-            if tpcc or workers:
-                results = new_results(seconds)
-            else:
+            if features or chosen["batches"]:
+                refuse_options(
+                    chosen.keys() - {"batches"}, "--features and --batches have their own systems and loads."
+                )
+            results = new_results(seconds)
+            if chosen["batches"]:
+                results.batches = Run(select(**chosen), windows, seconds, warmup, long, data, file).measure()
+                results.save(file)
+            elif not (tpcc or workers or features):
                 results = Run(select(**chosen), windows, seconds, warmup, long, data, file).measure()
+            if features or everything:
+                names, ways = pick("--features", features, FEATURES), pick("--interfaces", interfaces, ALL_INTERFACES)
+                results.features = FeatureRun(names, ways, rows, windows, seconds, data).measure()
+                results.save(file)
             if workers or everything:
                 mixes = pick("--workers", workers, MIXES)
                 results.workers = WorkerRun(mixes, chosen["checkout"], scale, windows, seconds, warmup, data).measure()
@@ -255,7 +309,7 @@ def main(
     report(results, out)
     if publish:
         write_documents(results)
-    sys.exit(1 if any(part and part.problems for part in (results, results.tpcc, results.workers)) else 0)
+    sys.exit(1 if any(part and part.problems for part in (results, *(getattr(results, name) for name in PARTS))) else 0)
 
 
 if __name__ == "__main__":

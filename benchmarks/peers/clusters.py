@@ -85,6 +85,9 @@ class Cluster:
         await kill(process)
         self._processes.remove(process)
 
+    def pids(self) -> list[int]:
+        return [process.pid for process in self._processes]
+
     def tail(self) -> str:
         """The last lines that the nodes have printed."""
         return "\n".join(self._output.read_text(errors="replace").splitlines()[-8:])
@@ -231,7 +234,9 @@ class Harness(Cluster):
             caller = await self.spawn(client_settings(self._address(leader)))
             await self.result(caller, STEP_SECONDS)
         before, _ = self.usage()
-        result = await self._load(caller, run, load, seconds=seconds, warmup=warmup, groups=groups.names(load.groups))
+        result = await self._load(
+            caller, run, load, seconds=seconds, warmup=warmup, batch=load.batch, groups=groups.names(load.groups)
+        )
         after, memory = self.usage()
         # The processor time includes the warm-up, so the values must include it, too.
         cpu = (after - before) / result.pop("all_values") * 100_000
@@ -320,9 +325,10 @@ class Redis(RedisPort):
     """One redis-server that syncs before it replies. It makes no snapshots, and does not rewrite its log."""
 
     async def start(self) -> None:
-        self.ports = free_ports(1)
+        self.ports, self.socket = free_ports(1), f"{self._sockets.name}/redis"
         await self.spawn(
             *("--bind", "127.0.0.1", "--port", str(self.ports[0]), "--dir", str(self.directory)),
             *("--appendonly", "yes", "--appendfsync", "always", "--auto-aof-rewrite-percentage", "0"),
-            *("--save", "", "--logfile", str(self._output)),
+            *("--save", "", "--logfile", str(self._output), "--unixsocket", self.socket),
         )
+        await self._leader()

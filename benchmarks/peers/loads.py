@@ -18,6 +18,8 @@ class Load:
     """Whether the callers use a client in another process."""
     groups: int = 0
     """The number of named groups that share the callers. 0: they use the first group."""
+    batch: int = 1
+    """The number of values in a call."""
 
 
 LOADS = {
@@ -25,6 +27,7 @@ LOADS = {
     "10": Load("10 calls in flight, 100 bytes", 10),
     "100": Load("100 calls in flight, 100 bytes", 100),
     "1000": Load("1,000 calls in flight, 100 bytes", 1000),
+    "many": Load("`execute_many`, 10 lists of 100 in flight", 10, call="execute_many(commands)", batch=100),
     "1k": Load("100 calls in flight, 1 KiB", 100, 1 << 10),
     "16k": Load("100 calls in flight, 16 KiB", 100, 16 << 10),
     "256k": Load("16 calls in flight, 256 KiB", 16, 256 << 10),

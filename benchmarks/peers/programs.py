@@ -31,7 +31,7 @@ def go(name: str, module: str) -> Program:
     return [str(BUILD / name)], output("go", "list", "-m", "-f", "{{.Version}}", module, cwd=HERE / "go")
 
 
-def packaged(name: str, package: str, *folders: Path) -> str:
+def packaged(name: str, package: str, *folders: Path, in_conda: str = "") -> str:
     """Returns the path of a program, which may also be in ``folders``. Gets it from conda-forge, if this machine lacks it."""
     for folder in (BUILD / package / "bin", None, *folders):
         if found := shutil.which(name, path=folder):
@@ -39,7 +39,17 @@ def packaged(name: str, package: str, *folders: Path) -> str:
     conda = shutil.which("micromamba") or shutil.which("conda")
     if not conda:
         raise Missing(f"{name} is not on PATH. Debian/Ubuntu: sudo apt-get install {package}")
-    output(conda, "create", "-qy", "-p", str(BUILD / package), "--override-channels", "-c", "conda-forge", package)
+    output(
+        conda,
+        "create",
+        "-qy",
+        "-p",
+        str(BUILD / package),
+        "--override-channels",
+        "-c",
+        "conda-forge",
+        in_conda or package,
+    )
     return str(BUILD / package / "bin" / name)
 
 
@@ -56,6 +66,10 @@ def redis() -> Program:
     redis_program("redis-benchmark")
     server = redis_program("redis-server")
     return [server], output(server, "--version").partition("v=")[2].split()[0]
+
+
+def sqlite_program() -> str:
+    return packaged("sqlite3", "sqlite3", in_conda="sqlite")
 
 
 def pysyncobj() -> Program:

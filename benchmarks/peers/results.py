@@ -42,6 +42,10 @@ class Results(msgspec.Struct):
     """TPC-C can be measured and published alone, so it has its own date and conditions."""
     workers: Results | None = None
     """So can the worker processes."""
+    features: Results | None = None
+    """So can the features."""
+    batches: Results | None = None
+    """So can the loads of ``--batches``. None: their figures are among the others."""
 
     def save(self, path: Path) -> None:
         path.write_bytes(msgspec.json.encode(self) + b"\n")

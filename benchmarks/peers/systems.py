@@ -30,7 +30,7 @@ def ours(name: str, checkout: Path, options: Mapping[str, object]) -> dict[str, 
             f"{title}, {call}", partial(programs.harness, checkout), partial(Harness, **more, **options), loads
         )
 
-    typed = (*SMALL, "read", "client", "key", *GROUPS, LONG)
+    typed = (*SMALL, "many", "read", "client", "key", *GROUPS, LONG)
     systems = {f"{prefix}execute": harness("execute(command), asyncio", typed, typed=True)}
     for loop in ("asyncio", "uvloop"):
         cluster = partial(Embedded, loop=loop, more=options)

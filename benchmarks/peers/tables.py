@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping
 
 from harness.load import SLOW, SLOW_CALL
 
+from .features.catalog import COMMAND_LINE, FEATURES, INTERFACES
 from .loads import ALONE, LOADS, LONG, MIXES, TPCC_CALLERS, WAREHOUSES, WORKER_ROWS
 from .results import Measured, Results, median
 
@@ -24,17 +25,22 @@ CALL_RATIOS = (
 )
 #: The loads that look like services. Each has our system and the peer.
 SERVICES = (
-    ("groups100", "execute", "dragonboat-groups"),
     ("groups1000", "execute", "dragonboat-groups"),
     ("web1", "web", "postgresql"),
     ("web64", "web", "postgresql"),
 )
+#: The loads of ``--batches``. Each has our load of ``execute``, and the peer with its load.
+BATCHES = (("1", "dragonboat", "1"), ("many", "dragonboat", "1000"), ("groups100", "dragonboat-groups", "groups100"))
+BATCH_WINDOWS = {window for load, *peer in BATCHES for window in (("execute", load), tuple(peer))}
 #: The loads of the workers that the README shows.
 WORKERS_SUMMARY = ("requests", "leases", "lone", "half", "half-slow", "requests-far", "lone-far")
 #: All systems, each with a load, that the table of calls needs.
 CALL_WINDOWS = {window for row in CALL_RATIOS for window in row[1:3]}
 YARDSTICKS = {"asyncio": "`propose(bytes)`", "threads": "`propose(bytes)`", "execute": "`execute`"}
 NO_WORKERS = "These results have no run of the workers."
+NO_FEATURES = "These results have no run of the features."
+#: A peak of memory below so many bytes is noise.
+LEAST_PEAK_BYTES = 2 << 20
 NO_TPCC = "These results have no run of TPC-C."
 
 
@@ -76,17 +82,28 @@ def calls(results: Results) -> str:
     return table(rows, texts=3)
 
 
-def services(results: Results) -> str:
+def _beside_peers(results: Results, loads: Iterable[tuple[str, str, str, str]]) -> str:
+    """Each of the ``loads`` is our system with its load, and then the peer with its load."""
     rows = [["load", "peer", "calls/s", "p50 ms", "p99 ms", "processor µs for a call", "ratio of throughput"]]
-    for load, own, peer in SERVICES:
+    for own, load, peer, peer_load in loads:
+        both = (own, load), (peer, peer_load)
         cells = [
-            "; ".join(number(factor * measured(results, system, load, figure)) for system in (own, peer))
+            "; ".join(number(factor * measured(results, *each, figure)) for each in both)
             for figure, factor in (("values_per_s", 1), ("p50_ms", 1), ("p99_ms", 1), ("cpu_s", 10))
         ]
-        ours, theirs = measured(results, own, load), measured(results, peer, load)
+        ours, theirs = (measured(results, *each) for each in both)
         rows.append([LOADS[load].title, f"`{peer}`", *cells, ratio(ours, theirs)])
     busy = f"The load average of the machine was {number(median(results.load_average))}, with the benchmark itself."
     return f"{table(rows, texts=2)}\n\nA cell has the result of this library, and then that of the peer. {busy}"
+
+
+def services(results: Results) -> str:
+    return _beside_peers(results, [(own, load, peer, load) for load, own, peer in SERVICES])
+
+
+def batches(results: Results) -> str:
+    run = results.batches or results
+    return f"{_beside_peers(run, [('execute', *row) for row in BATCHES])}\n{conditions(run)}"
 
 
 def long(results: Results) -> str:
@@ -245,11 +262,90 @@ def tpcc_details(results: Results) -> str:
     )
 
 
+def _cost(run: Results, system: str, name: str, size: str = "large") -> float:
+    return measured(run, system, f"{name} {size}", "cpu_us")
+
+
+def _bytes_per_item(system: Measured, load: str) -> float:
+    """Takes the highest window, because later ones reuse the memory of the first."""
+    return max([*system.all(load, "peak_bytes"), LEAST_PEAK_BYTES]) / system.median(load, "size")
+
+
+def _times(value: float) -> str:
+    return "-" if math.isnan(value) else f"{number(value)} {TIMES}"
+
+
+def _interfaces_of(run: Results, name: str) -> list[str]:
+    return [each for each in FEATURES[name].interfaces if not math.isnan(_cost(run, each, name))]
+
+
+def _memory(run: Results, name: str) -> tuple[float, float]:
+    """Returns the bytes for an item and their growth, each for the worst interface. NaN: the feature needs little memory."""
+    systems, large, small = [run.systems[each] for each in _interfaces_of(run, name)], f"{name} large", f"{name} small"
+    if not FEATURES[name].is_bulk or max(max(each.all(large, "peak_bytes")) for each in systems) <= LEAST_PEAK_BYTES:
+        return math.nan, math.nan
+    at_large, at_small = (max(_bytes_per_item(each, load) for each in systems) for load in (large, small))
+    return at_large, at_large / at_small
+
+
+def _feature_row(run: Results, name: str, used: list[str]) -> list[str]:
+    feature, shown = FEATURES[name], used[-1]
+    ratios = {each: _cost(run, each, name) / _cost(run, feature.peer_of(each), name) for each in used}
+    growth = max(_cost(run, each, name) / _cost(run, each, name, "small") for each in used)
+    return [
+        feature.title, f"{measured(run, shown, f'{name} large', 'size'):,.0f} {feature.counted}", feature.peer,
+        f"{number(_cost(run, shown, name))}; {number(_cost(run, feature.peer_of(shown), name))} a {feature.item}",
+        *(_times(ratios.get(each, math.nan)) for each in (*INTERFACES, COMMAND_LINE)),
+        f"{_times(growth)}; {_times(_memory(run, name)[1])}",
+    ]  # fmt: skip
+
+
+def features(results: Results) -> str:
+    if not (run := results.features):
+        return NO_FEATURES
+    rows = [["feature", "size", "peer", "processor µs", *INTERFACES, COMMAND_LINE, "growth: time; memory"]]
+    rows += [_feature_row(run, name, used) for name in FEATURES if (used := _interfaces_of(run, name))]
+    used = ", ".join(dict.fromkeys(f"{system.title} {system.version}" for system in run.systems.values()))
+    return (
+        f"{table(rows, texts=3)}\n\n{conditions(run)}\nThe versions were: {used}.\n"
+        f"The load average of the machine was {number(median(run.load_average))} at the start."
+    )
+
+
+def features_details(results: Results) -> str:
+    if not (run := results.features):
+        return NO_FEATURES
+    rows = [["feature", "item", "round trips", "syncs", "bytes of memory"]]
+    for name, feature in FEATURES.items():
+        if used := _interfaces_of(run, name):
+            counts = [
+                run.systems[used[-1]].median(f"{name} large", each) for each in ("rtts_per_1000", "syncs_per_1000")
+            ]
+            cells = ["< 0.001" if 0 < count < 1 else number(count / 1000) if count else "0" for count in counts]
+            rows.append([feature.title, feature.item, *cells, number(_memory(run, name)[0])])
+    return table(rows, texts=2)
+
+
+def features_against_own(results: Results) -> str:
+    if not (run := results.features):
+        return NO_FEATURES
+    rows = [["feature", "compared with", *INTERFACES]]
+    for name, feature in FEATURES.items():
+        if feature.yardstick and _interfaces_of(run, name):
+            ratios = [_cost(run, each, name) / _cost(run, each, feature.yardstick) for each in INTERFACES]
+            rows.append([feature.title, FEATURES[feature.yardstick].title, *map(_times, ratios)])
+    return table(rows, texts=2)
+
+
 def fill(document: str, results: Results) -> str:
     """Replaces the text between ``<!-- peers: NAME -->`` and ``<!-- end -->`` by what the function NAME returns."""
     known = (
         calls,
         services,
+        batches,
+        features,
+        features_against_own,
+        features_details,
         long,
         details,
         summary,

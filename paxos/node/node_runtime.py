@@ -226,7 +226,8 @@ class NodeRuntime:
         if self.groups.queued and not (unhandled or self._ended):
             try:
                 # The commands get their own time. Else the events of other groups could starve them.
-                if self.groups.run_queue.run(until - now):
+                run = self.groups.run_queue.run
+                if self._in_burst(run, until - now) if len(self.groups.queued) > 1 else run(until - now):
                     self._end_turn_early()
             except BaseException as error:
                 self._end_turn_early()
@@ -242,7 +243,7 @@ class NodeRuntime:
         if has_applied and self.engine.now() >= until:
             self._end_turn_early()
         elif len(self._unhandled) > 1:
-            self._in_burst(partial(self._handle_events, until))
+            self._in_burst(self._handle_events, until)
         else:
             self._handle_events(until)
 
@@ -256,11 +257,11 @@ class NodeRuntime:
         self._unhandled.pause(self.engine.now())
         self.engine.group(0).poke()
 
-    def _in_burst(self, work: Callable[[], None]) -> None:
+    def _in_burst[T](self, work: Callable[[int], T], limit: int) -> T:
         """Does work for several groups. Their messages then share packets, and their records share log writes."""
         self.engine.gather(True)
         try:
-            work()
+            return work(limit)
         finally:
             self.engine.gather(False)
 

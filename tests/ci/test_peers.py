@@ -1,6 +1,7 @@
 """The harness of ``make peers``. These tests do not build the Go drivers, because that takes minutes."""
 
 import importlib
+import itertools
 import json
 import os
 import shutil
@@ -76,9 +77,18 @@ def test_each_call_is_compared_with_its_own_yardstick(monkeypatch: pytest.Monkey
     tables = importlib.import_module("peers.tables")
     results = tables.Results("", "", 1)
     for name, rates in {
-        "execute": {"1": 1, "1000": 100, "key": 61, "client": 4, "read": 140, "groups100": 70, "groups1000": 20},
+        "execute": {
+            "1": 1,
+            "1000": 100,
+            "many": 150,
+            "key": 61,
+            "client": 4,
+            "read": 140,
+            "groups100": 70,
+            "groups1000": 20,
+        },
         "asyncio": {"1": 2, "1000": 200},
-        "dragonboat": {"1000": 50},
+        "dragonboat": {"1": 5, "1000": 50},
         "dragonboat-groups": {"groups100": 50, "groups1000": 5},
     }.items():
         windows = {load: [{"values_per_s": rate, "p50_ms": 1 / rate}] for load, rate in rates.items()}
@@ -86,15 +96,17 @@ def test_each_call_is_compared_with_its_own_yardstick(monkeypatch: pytest.Monkey
     cells = [row.split("|")[-2].strip().replace(tables.TIMES, "x") for row in tables.calls(results).splitlines()[2:]]
     assert [cell for cell in cells if cell != "-"] == ["0.5 x", "2.0 x", "0.6 x", "0.04 x", "0.7 x"]
     cells = [
-        row.split("|")[-2].strip().replace(tables.TIMES, "x") for row in tables.services(results).splitlines()[2:6]
+        row.split("|")[-2].strip().replace(tables.TIMES, "x") for row in tables.services(results).splitlines()[2:5]
     ]
-    assert cells == ["1.4 x", "4.0 x", "-", "-"]
+    assert cells == ["4.0 x", "-", "-"]
+    cells = [row.split("|")[-2].strip().replace(tables.TIMES, "x") for row in tables.batches(results).splitlines()[2:5]]
+    assert cells == ["0.2 x", "3.0 x", "1.4 x"]
 
 
 @pytest.mark.programs
 @pytest.mark.processes
 def test_each_load_of_the_harness_runs(tmp_path: Path) -> None:
-    loads = ["read", "client", "key", "threads", "groups1", "web64", "long"]
+    loads = ["many", "read", "client", "key", "threads", "groups1", "web64", "long"]
     done = peers(tmp_path, f"--loads={','.join(loads)}", "--long=1")
     assert done.returncode == 0, done.stderr
     systems = json.loads((tmp_path / "results.json").read_text())["systems"]
@@ -186,6 +198,51 @@ def test_the_workers_are_published_alone_and_only_if_complete(tmp_path: Path, mo
     assert msgspec.json.decode(file.read_bytes(), type=tables.Results) == expected
     for page in "README.md", "docs/explanation/peers.md":
         assert "five in a request | 30 | 10 | 3.0" in " ".join((tmp_path / page).read_text().split())
+
+
+@pytest.mark.programs
+def test_features_and_batches_are_published_alone_and_only_if_complete(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.syspath_prepend(TOP)
+    monkeypatch.syspath_prepend(TOP / "benchmarks")
+    main, tables = importlib.import_module("peers.__main__"), importlib.import_module("peers.tables")
+    monkeypatch.setattr(main, "TOP", tmp_path)
+    shutil.copy(TOP / "README.md", tmp_path)
+    file = shutil.copytree(TOP / "docs/explanation", tmp_path / "docs/explanation") / "peers/results.json"
+    expected = msgspec.json.decode(file.read_bytes(), type=tables.Results)
+    features, batches = expected.features, expected.batches = tables.Results("", "", 1, 5), tables.Results("", "", 1, 5)
+    results = tables.Results("", "", 1, features=features, batches=batches)
+    with pytest.raises(click.ClickException, match="unchanged: the node has no window of write"):
+        main.write_documents(results)
+    for name, feature in main.FEATURES.items():
+        for interface in feature.interfaces:
+            for system, cost in (interface, 12), (feature.peer_of(interface), 4):
+                measured = features.systems.setdefault(system, tables.Measured(system, ""))
+                measured.add(f"{name} large", {"cpu_us": cost, "size": 10, "peak_bytes": 0})
+    with pytest.raises(click.ClickException, match="fewer than 5 windows"):
+        main.write_documents(results)
+    for system, load in tables.BATCH_WINDOWS:
+        windows = [{"values_per_s": 30 if system == "execute" else 20}] * 5
+        batches.systems.setdefault(system, tables.Measured(system, "")).windows[load] = windows
+    main.write_documents(results)
+    assert msgspec.json.decode(file.read_bytes(), type=tables.Results) == expected
+    pages = {name: (tmp_path / f"docs/explanation/{name}.md").read_text() for name in ("features", "peers")}
+    assert "`tables.get` | 10 rows | sqlite3 | 12; 4.0 a call | 3.0" in " ".join(pages["features"].split())
+    assert "lists of 100 in flight | `dragonboat` | 30; 20 |" in " ".join(pages["peers"].split())
+
+
+@pytest.mark.programs
+@pytest.mark.processes
+def test_each_feature_runs_through_each_interface(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.syspath_prepend(TOP / "benchmarks")
+    done = peers(tmp_path, "--features", "--rows=10")
+    assert done.returncode == 0, done.stderr + done.stdout
+    systems = json.loads((tmp_path / "results.json").read_text())["features"]["systems"]
+    for name, feature in importlib.import_module("peers.features.catalog").FEATURES.items():
+        for interface, size in itertools.product(feature.interfaces, feature.sizes(10)):
+            assert all(systems[each]["windows"][f"{name} {size}"] for each in (interface, feature.peer_of(interface)))
+    assert [path.name for path in tmp_path.iterdir()] == ["results.json"]
 
 
 def test_a_long_run_counts_each_slow_call(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -456,7 +456,8 @@ cdef void join_burst(Queues *d) noexcept nogil:
     elif d.inbox_due:
         unlock(d)                   # no wakeup needed: the burst's first item already woke the engine to set its timer
         return
-    elif d.gathering and d.inbox_count + d.order_count == 1:
+    elif d.gathering and (d.sleeping or d.inbox_count + d.order_count == 1):
+        # Work for which the engine was woken must not wait. If it still sleeps, only `queues_put_given` has added work.
         d.inbox_due = clock_now(&d.clock) + d.gather_for
     unlock_and_wake_engine(d)
 
