@@ -121,9 +121,10 @@ class Node(FirstGroup, AnyNode):
         if self._local.process.forked:  # a forked child may continue to run the event loop
             return
         if self._runtime.drain() > 2:  # the number of groups that have applied values on the fast path
-            # Tasks of several groups will wake in the next loop iteration. Batch their new proposals into one log write.
+            # Tasks of several groups will wake in the next loop iteration, and the batches of `execute` leave in the one after
+            # that. Their new proposals share packets and a log write.
             self._runtime.first.proposals.gather(True)
-            self._loop.call_soon(self._runtime.first.proposals.gather, False)
+            self._loop.call_soon(self._loop.call_soon, self._runtime.first.proposals.gather, False)
 
     @classmethod
     @opening

@@ -11,11 +11,13 @@ import time
 from contextlib import closing
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 import frames
 import paxos
+from banks import Bank
 from engines import HOUR_NS, Engines, MakeEngines
 from nodes import DEADLINE, Journal, cluster
 from paxos.group.checks.checksum_vote import ChecksumVote
@@ -25,6 +27,7 @@ from paxos.native.engine._sharing import BOARD_BYTES, SharedGroup
 from paxos.native.engine.engine_events import PeerMessage, ReadAnswer
 from paxos.native.network._engine import Engine
 from paxos.native.protocol._codec import checksum
+from paxos.typed.write_sets.write_set_sender import WriteSetSender
 from raw_peer import cluster_token, connect, hello, incarnation
 
 pytestmark = pytest.mark.slow
@@ -271,6 +274,51 @@ def test_the_checks_of_several_groups_are_one_burst(
 
     monkeypatch.setattr("paxos.node.open_node.Engine", Watched)
     monkeypatch.setattr(ChecksumVote, "_broadcast", tell)
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("wanted", ["(www held)", "(bbb)"], ids=["write sets", "the next batches"])
+def test_the_writes_of_several_groups_are_one_burst(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, wanted: str
+) -> None:
+    """The steps are the brackets of a burst, each write set, and each moment at which a caller's next batch would leave."""
+    steps: list[str] = []
+    send = WriteSetSender.send
+
+    class Watched(Engine):
+        def __init__(self, *arguments: Any, **options: Any) -> None:
+            super().__init__(*arguments, **options, gather_ns=HOUR_NS)
+
+        def gather(self, begin: bool) -> None:
+            if begin:
+                self.writes_before = self.group(0).status().log_writes
+            elif steps[-1] == "w":
+                time.sleep(0.05)  # the engine has time to take the write sets
+                steps.append(" held" if self.group(0).status().log_writes == self.writes_before else " taken")
+            steps.append("(" if begin else ")")
+            super().gather(begin)
+
+    def watched_send(*arguments: Any) -> None:
+        steps.append("w")
+        send(*arguments)
+
+    async def client(group: paxos.Group) -> None:
+        await group.execute(Bank.deposit(1))
+        asyncio.get_running_loop().call_soon(steps.append, "b")
+
+    async def main() -> None:
+        async with cluster(tmp_path, 1, kinds={"bank": Bank}) as nodes, asyncio.timeout(DEADLINE):
+            groups = [await nodes[1].create_group(name, kind="bank") for name in "abc"]
+            while wanted not in "".join(steps):
+                await asyncio.sleep(0.01)  # the engine falls asleep
+                await asyncio.gather(*map(client, groups))
+            await asyncio.sleep(0.01)
+            steps[:] = ["-"]
+            await groups[0].execute(Bank.deposit(1))
+            assert "(w" not in "".join(steps), "a lone write set has waited for others"
+
+    monkeypatch.setattr("paxos.node.open_node.Engine", Watched)
+    monkeypatch.setattr(WriteSetSender, "send", watched_send)
     asyncio.run(main())
 
 
