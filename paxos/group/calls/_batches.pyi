@@ -42,6 +42,8 @@ class FastSender:
         ``sizes`` are the most bytes and values of a batch, the most bytes of a value, and the bytes that each call adds to the
         record. A batch expires ``margin`` ns after its time limit, but after ``longest`` ns at most.
         """
+    def attempt_list(self, completion: Completion, values: list[bytes], timeout: float, machine: int) -> bool:
+        """Submits the checked values of ``execute_many`` as one batch. Returns False, and does nothing, if they need more."""
 
 @disjoint_base
 class ClientBatch:
@@ -96,6 +98,9 @@ class ClientBatch:
 @final
 class Together:
     """The calls of ``execute`` that share a batch."""
+
+    is_list: Final[bool]
+    """Whether the values are those of one call of ``execute_many``. Its completion gets all their results."""
 
     @property
     def values(self) -> list[bytes]: ...

@@ -113,6 +113,14 @@ cdef class FastSender:
         self.bounds[self.group_id] = self.times.steady - proposed_at        # see `Timestamps.note_answer`
         return 0
 
+    def attempt_list(self, completion, list values not None, double timeout, Py_ssize_t machine):
+        cdef Together batch = Together.__new__(Together)
+        batch.sender, batch.machine, batch.values, batch.is_list = self, machine, values, True
+        batch.completions, batch.timeouts, batch.timeout, batch.shortest = [completion], [timeout], timeout, timeout
+        for value in values:
+            batch.size += 4 + len(<bytes?>value)
+        return 0 < len(values) <= self.most_values and batch.size <= self.most_bytes and self.attempt(batch)
+
     cdef bint attempt(self, Together batch) except -1:
         """Submits the first attempt of a batch. Returns False, and does nothing, if the batch needs the general path."""
         if batch.timeout < 0 or not self.takes(batch.size, batch.shortest * 1e9):
@@ -283,6 +291,7 @@ cdef class Together:
     cdef Py_ssize_t size            # bytes that the calls occupy in a chunk
     cdef object opened              # time of the first call; None: it has not waited for others
     cdef Py_ssize_t most_calls
+    cdef readonly bint is_list
     cdef bint of_threads
     cdef bint has_left              # whether the general path has taken over from the first attempt
 
@@ -305,7 +314,10 @@ cdef class Together:
         return True
 
     cpdef set_result(self, list results):
-        self.answer(self.completions, self.forms, results)
+        if self.is_list:
+            complete(self.completions[0], results)
+        else:
+            self.answer(self.completions, self.forms, results)
 
     def set_results_at(self, indexes, list results not None, /):
         self.answer([self.completions[at] for at in indexes], [self.forms[at] for at in indexes], results)

@@ -1,7 +1,8 @@
 """Begins the exactly-once writes of this process: ``execute``, ``execute_many`` and ``abandon``.
 
 Calls of ``execute`` that begin together share a batch, a ``Together``. Usually its first attempt succeeds, and the compiled
-group/calls/_batches.pyx does all the work. Any other batch goes to the retry loop; see :mod:`paxos.group.calls.retry`.
+group/calls/_batches.pyx does all the work. So it does for a short list of ``execute_many``. Any other batch goes to the retry
+loop; see :mod:`paxos.group.calls.retry`.
 
     execute --> CallCollector --> first attempt, compiled --> all results: done
                      |                  |
@@ -91,12 +92,32 @@ class Sender(FastSender):
     def resume(
         self, batch: Together, ticket: Ticket, lifetime_start: int, expiry: int, proposed_at: int
     ) -> Future[Answer]:
-        write, first = NodeWrite(self.node, self.group, self.watcher, batch, batch.machine), Future[Answer]()
+        calls = OneCall(batch.completions[0], batch.deadlines[0], batch.values) if batch.is_list else batch
+        write, first = NodeWrite(self.node, self.group, self.watcher, calls, batch.machine), Future[Answer]()
         write.adopt(
             write.results_of(write.noted(first, proposed_at), batch.keys), ticket, Expiry(lifetime_start, expiry)
         )
+        if isinstance(calls, OneCall):
+            self.send_list(calls, batch.machine, begun=write)
+            return first
         write.start()
         return first
+
+    def send_list(
+        self, call: OneCall, machine: int, lifetime: Callable[[], int] | None = None, begun: NodeWrite | None = None
+    ) -> None:
+        """Sends the values of ``execute_many`` in batches. ``begun`` has made the first attempt of all of them."""
+        (completion,), (until,), group = call.completions, call.deadlines, self.group
+
+        def send(batch: list[bytes], is_rest: bool) -> Awaitable[list[object]]:
+            if begun is not None and not is_rest:
+                return begun.results()
+            part = OneCall(completion, until, batch)
+            return NodeWrite(
+                self.node, group, self.watcher, part, machine, is_rest=is_rest, lifetime=lifetime
+            ).results()
+
+        run_call(in_batches(call.values, *limits(group), send), Uncancellable(completion))
 
 
 def sender_of(node: NodeRuntime, group: GroupRuntime, has_keys: bool = False) -> Any:
@@ -140,15 +161,11 @@ def execute_many(
     lifetime: Callable[[], int] | None = None,
 ) -> None:
     """Begins a call of ``execute_many``. For ``lifetime``, see :class:`NodeWrite`."""
-    until = (group.engine.now() + nanoseconds(timeout)) / 1e9
-    values = checked(group, values, machine)
-    watcher = sender_of(node, group).watcher
-
-    def send(batch: list[bytes], is_rest: bool) -> Awaitable[list[object]]:
-        call = OneCall(completion, until, batch)
-        return NodeWrite(node, group, watcher, call, machine, is_rest=is_rest, lifetime=lifetime).results()
-
-    run_call(in_batches(values, *limits(group), send), Uncancellable(completion))
+    length = nanoseconds(timeout)
+    until, values = (group.engine.now() + length) / 1e9, checked(group, values, machine)
+    sender = sender_of(node, group)
+    if lifetime is not None or not sender.attempt_list(completion, values, length / 1e9, machine):
+        sender.send_list(OneCall(completion, until, values), machine, lifetime)
 
 
 def abandon(node: NodeRuntime, group: GroupRuntime, completion: Completion, key: bytes, timeout: float) -> None:

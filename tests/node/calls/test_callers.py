@@ -240,6 +240,17 @@ async def test_a_first_attempt_has_the_same_record_on_both_paths(world: SimClust
         assert general == Calls.LAYOUT.pack(*head, number + 1, watermark, expiry) + compiled[Calls.LAYOUT.size :]
 
 
+@simulate(Bank, seeds=1, faults="none", tuning=paxos.Tuning(batch_values=4, batch_bytes=1 << 16))
+async def test_a_list_that_fits_one_batch_needs_no_retry_loop(world: SimCluster) -> None:
+    node = world.node(1)
+    total = await node.execute(Bank.deposit(0))
+    for count, is_compiled in (1, True), (3, True), (4, False):
+        with patch("paxos.node.calls.attempts.Calls", wraps=Calls) as made_in_python:
+            assert await node.execute_many([Bank.deposit(1)] * count) == [total + 1 + at for at in range(count)]
+        assert made_in_python.called != is_compiled
+        total += count
+
+
 @simulate(Echo, seeds=1, faults="none", tuning=paxos.Tuning(batch_values=4, batch_bytes=1 << 16))
 async def test_many_values_travel_in_order_in_several_batches(world: SimCluster) -> None:
     node, values = world.node(2), [b"%d" % number for number in range(20)]
