@@ -152,7 +152,7 @@ class ThreadAnswer:
                 del error  # break the reference cycle between the error and this frame
 
     def __await__(self) -> Generator[ThreadAnswer, None, object]:
-        yield self  # to `_finish`, which calls `wait`
+        yield self  # to `finish`, which calls `wait`
         return self._result
 
     __iter__ = __await__
@@ -210,7 +210,7 @@ class ThreadWaiter:
             return save_backup(stream.read, to)
 
 
-def _finish[T](call: Awaitable[T]) -> T:
+def finish[T](call: Awaitable[T]) -> T:
     """Runs a call to its end on this thread. The call may await only the completions of a :class:`ThreadWaiter`.
 
     Errors are raised here, not thrown into the coroutine, which would replace exceptions such as a command's StopIteration.
@@ -238,7 +238,7 @@ def _finish[T](call: Awaitable[T]) -> T:
 def _describe(derived: Any, method: Any) -> None:
     """Gives a method for threads the name, the signature and the docstring of the method for asyncio."""
     functools.update_wrapper(derived, method)
-    derived.__qualname__ = f"Sync{method.__qualname__}"
+    derived.__qualname__ = f"Sync{method.__qualname__.removeprefix('Async')}"
     signature = inspect.signature(method, annotation_format=Format.STRING)
     result = re.sub(r"^Pending\[(.*)\]$", r"\1", signature.return_annotation).removeprefix("Async")
     derived.__signature__ = signature.replace(
@@ -250,7 +250,7 @@ def blocking[**P, T](method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Cal
     """Derives a method for threads from the method for asyncio."""
 
     def derived(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return _finish(method(self, *args, **kwargs))
+        return finish(method(self, *args, **kwargs))
 
     _describe(derived, method)
     return derived
@@ -262,7 +262,7 @@ def blocking_iterator[**P, T](
     """Like :func:`blocking`, for a method that returns :func:`changes`."""
 
     def each(changes: AsyncIterator[T]) -> Iterator[T]:
-        while (value := _finish(anext(changes, ENDED))) is not ENDED:
+        while (value := finish(anext(changes, ENDED))) is not ENDED:
             yield value  # type: ignore[misc]
 
     def derived(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[T]:
@@ -278,7 +278,7 @@ def then_blocking[**P, T](
     """Like :func:`blocking`, for a method that only begins something. The derived method waits for ``begun(result)``."""
 
     def derived(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return _finish(begun(method(self, *args, **kwargs)))
+        return finish(begun(method(self, *args, **kwargs)))
 
     _describe(derived, method)
     return derived

@@ -8,7 +8,7 @@ has examples. The public commands and queries are those of ``Counter``, those of
 # counter, dictionary, lock, queue, outbox, leader   one recipe each
 # jobs, workers                                      the state and the calls that queues and outboxes share
 # base, handle                                       the base classes of the state machines, and of their callers
-# loop_or_thread                                     how a recipe waits, with asyncio or with threads
+# loop_or_thread, subscriber, thread_pool            how a recipe waits, with asyncio or with threads
 
 from paxos.recipes.counter import AsyncCounter, Counter, SyncCounter
 from paxos.recipes.dictionary import AsyncDict, AsyncWatch, Change, Dict, SyncDict, SyncWatch

@@ -3,9 +3,9 @@
 from typing import Final, overload
 
 from paxos import Group, SyncGroup, Table, command, query
+from paxos.api.waiting import blocking
 from paxos.recipes.base import Recipe
-from paxos.recipes.handle import AnyGroup, Handle
-from paxos.recipes.loop_or_thread import blocking
+from paxos.recipes.handle import AnyGroup, Callee, Handle
 
 _LARGEST_COUNT: Final = (1 << 63) - 1  # a checkpoint cannot store larger numbers
 
@@ -47,19 +47,10 @@ class Counter(Recipe):
         cls, group: AnyGroup, name: str, *, machine: int | None = None, timeout: float = 5.0
     ) -> AsyncCounter | SyncCounter:
         """Returns the counter ``name`` of a node, a client or a group, for asyncio or for threads; see :meth:`Dict.on`."""
-        return (AsyncCounter if isinstance(group, Group) else SyncCounter)(cls, group, name, machine, timeout)
+        return (AsyncCounter if isinstance(group, Group) else SyncCounter)(Callee(cls, group, machine, timeout, name))
 
 
-class _CounterHandle(Handle):
-    def __init__(
-        self, machine_class: type[Counter], group: AnyGroup, name: str, machine: int | None, timeout: float
-    ) -> None:
-        super().__init__(group, machine, timeout)
-        self._machine_class = machine_class
-        self._name = name
-
-
-class AsyncCounter(_CounterHandle):
+class AsyncCounter(Handle[Counter]):
     """A counter, for asyncio. The errors are those of :meth:`paxos.Group.execute` and :meth:`paxos.Group.read`."""
 
     async def add(self, amount: int = 1, *, key: str | None = None) -> int:
@@ -75,7 +66,7 @@ class AsyncCounter(_CounterHandle):
         return await self._read(self._machine_class.total(self._name))
 
 
-class SyncCounter(_CounterHandle):
+class SyncCounter(Handle[Counter]):
     """Like :class:`AsyncCounter`, but for threads. Several threads may use it at once."""
 
     add = blocking(AsyncCounter.add)

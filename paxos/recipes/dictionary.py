@@ -13,21 +13,12 @@ from typing import Annotated, Any, ClassVar, Final, Literal, Self, cast, overloa
 
 import msgspec
 
-from paxos import (
-    ConfigError,
-    Event,
-    Group,
-    Subscription,
-    SyncGroup,
-    Table,
-    command,
-    query,
-)
+from paxos import ConfigError, Event, Group, Subscription, SyncGroup, Table, command, query
+from paxos.api.waiting import blocking
 from paxos.machine.context import logged_steady
 from paxos.old_formats import listing_cursor
 from paxos.recipes.base import Recipe, schedule
-from paxos.recipes.handle import AnyGroup, AnySubscription, Handle, Seconds, wait_limit
-from paxos.recipes.loop_or_thread import blocking, finish
+from paxos.recipes.handle import AnyGroup, AnySubscription, Callee, Handle, Seconds, wait_limit
 from paxos.typed.tables.stored import copy_for
 
 #: The maximum size of a value in an event, in bytes. Larger values would evict the group's other events too soon.
@@ -186,11 +177,11 @@ class Dict[V = Any](Recipe):
         For ``newest``, see :meth:`get`.
         """
         items: list[tuple[str, Any]] = []
-        last, size = None, 0.0
+        last, size, shows_all = None, 0.0, newest is None and not self._deadlines
         for count, (key, (number, value)) in enumerate(self._entries.items(prefix=prefix, after=after)):
             if count == PAGE_KEYS or size > PAGE_BYTES:
                 return Page(items, last, self._paxos_newest)
-            if value is not None and self._is_shown(key, number, newest):
+            if value is not None and (shows_all or self._is_shown(key, number, newest)):
                 items.append((key, self._hand_out(self._entries, value)))
                 size += self._item_bytes(value)
             last = key
@@ -216,16 +207,10 @@ class Dict[V = Any](Recipe):
 
         Each call times out after ``timeout`` seconds. For ``machine``, see :meth:`paxos.Group.execute`.
         """
-        return (AsyncDict if isinstance(group, Group) else SyncDict)(cls, group, machine, timeout)
+        return (AsyncDict if isinstance(group, Group) else SyncDict)(Callee(cls, group, machine, timeout))
 
 
-class _DictHandle(Handle):
-    def __init__(self, machine_class: type[Dict[Any]], group: AnyGroup, machine: int | None, timeout: float) -> None:
-        super().__init__(group, machine, timeout)
-        self._machine_class = machine_class
-
-
-class AsyncDict[V = Any](_DictHandle):
+class AsyncDict[V = Any](Handle[Dict[Any]]):
     """A replicated dict, for asyncio. :meth:`Dict.on` returns it.
 
     The errors are those of :meth:`paxos.Group.execute` and :meth:`paxos.Group.read`. A ``ttl`` is a number of seconds on the
@@ -291,10 +276,10 @@ class AsyncDict[V = Any](_DictHandle):
 
         :param after: continue an earlier watch of this prefix, from any node. Give its ``cursor``, or that of its last change.
         """
-        return AsyncWatch(self._machine_class, self._group, self._machine, self._timeout, prefix, after)
+        return AsyncWatch(self._callee, prefix, after)
 
 
-class SyncDict[V = Any](_DictHandle):
+class SyncDict[V = Any](Handle[Dict[Any]]):
     """Like :class:`AsyncDict`, but for threads. Several threads may use it at once."""
 
     set = blocking(AsyncDict[V].set)
@@ -306,7 +291,7 @@ class SyncDict[V = Any](_DictHandle):
 
     def watch(self, prefix: str = "", *, after: str | None = None) -> SyncWatch[V]:
         """Like :meth:`AsyncDict.watch`, but for threads."""
-        return SyncWatch(self._machine_class, self._group, self._machine, self._timeout, prefix, after)
+        return SyncWatch(self._callee, prefix, after)
 
 
 @dataclass(frozen=True)
@@ -344,20 +329,12 @@ class _Listing:
         )
 
 
-class _AnyWatch[V = Any](_DictHandle):
+class _AnyWatch[V = Any](Handle[Dict[Any]]):
     """The base of the watches for asyncio and threads. Each step stores its result at once, so any wait may be cancelled."""
 
-    def __init__(
-        self,
-        machine_class: type[Dict[Any]],
-        group: AnyGroup,
-        machine: int | None,
-        timeout: float,
-        prefix: str,
-        after: str | None,
-    ) -> None:
-        super().__init__(machine_class, group, machine, timeout)
-        machine_class.page(prefix)  # refuses a bad prefix
+    def __init__(self, callee: Callee[Dict[Any]], prefix: str, after: str | None) -> None:
+        super().__init__(callee)
+        self._machine_class.page(prefix)  # refuses a bad prefix
         self._prefix = prefix
         self._cursor = after  # the position before the next change
         # How the initial listing goes on after `_present`. None: it has not begun, or it has ended.
@@ -392,7 +369,7 @@ class _AnyWatch[V = Any](_DictHandle):
                 page, self._start = await self._read_with_cursor(self._machine_class.page(self._prefix))
                 self._take(page, _Listing(self._start, page.newest, page.last))
             elif self._events is None:  # subscribe first, so that a bad cursor fails before any value is returned
-                events = self._subscribe(self._machine_class, _TOPIC + self._prefix, self._start)
+                events = self._subscribe(_TOPIC + self._prefix, self._start)
                 self._events = await events.__aenter__() if isinstance(events, Subscription) else events
             elif self._present:
                 self._cursor = self._present[0].cursor
@@ -407,7 +384,7 @@ class _AnyWatch[V = Any](_DictHandle):
                 return Change("", None, "loaded", at.start)
             elif self._event is None:
                 self._cursor = self._events.cursor if at is None else at.cursor()
-                self._event = await self._next_event(self._events, max(until - self._runner.now(), 0))
+                self._event = await self._runner.result(self._events.get(max(until - self._runner.now(), 0)))
                 if self._event is None:
                     return None
             else:
@@ -478,9 +455,7 @@ class AsyncWatch[V = Any](_AnyWatch[V]):
 class SyncWatch[V = Any](_AnyWatch[V]):
     """Like :class:`AsyncWatch`, but for threads: ``for change in watch``. One thread at a time may wait, but any may close it."""
 
-    def get(self, timeout: float | None = None) -> Change[V] | None:
-        """Like :meth:`AsyncWatch.get`, but for threads."""
-        return finish(self._next(timeout))
+    get = blocking(AsyncWatch[V].get)
 
     def __iter__(self) -> Self:
         return self

@@ -8,22 +8,13 @@ from contextlib import suppress
 from contextvars import copy_context
 from typing import TYPE_CHECKING, Any, overload
 
-from paxos import (
-    ConfigError,
-    Context,
-    Group,
-    Leader,
-    NodeClosed,
-    OutcomeUnknown,
-    PartialOutcome,
-    PaxosError,
-    Refused,
-    SyncGroup,
-)
+from paxos import Context, Group, Leader, SyncGroup
+from paxos.api.waiting import finish
+from paxos.errors import ConfigError, NodeClosed, OutcomeUnknown, PartialOutcome, PaxosError, Refused
 from paxos.group.calls.retry import LEASES
 from paxos.machine.inspection import signature_of
 from paxos.recipes.handle import AnyGroup
-from paxos.recipes.loop_or_thread import WATCH_SECONDS, Runner, finish, runner_for
+from paxos.recipes.loop_or_thread import WATCH_SECONDS, Runner, runner_for
 
 if TYPE_CHECKING:
     from paxos.api.leading import Tenure

@@ -15,7 +15,6 @@ with each restore or recovery, and its fencing tokens are above those of earlier
 """
 
 import asyncio
-import contextlib
 import inspect
 import math
 import os
@@ -25,37 +24,20 @@ import weakref
 from collections.abc import Callable
 from contextvars import ContextVar
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 from types import FrameType, TracebackType
 from typing import Annotated, Any, ClassVar, Final, overload
 
 import msgspec
 
-from paxos import (
-    ConfigError,
-    EventsLost,
-    Group,
-    NotAvailable,
-    OutcomeUnknown,
-    PaxosError,
-    SyncGroup,
-    Table,
-    command,
-    query,
-)
+from paxos import ConfigError, Event, Group, NotAvailable, OutcomeUnknown, PaxosError, SyncGroup, Table, command, query
+from paxos.api.waiting import finish
 from paxos.group.calls.retry import LEASES
 from paxos.recipes.base import Recipe, schedule
-from paxos.recipes.handle import (
-    TEMPORARY_ERRORS,
-    AnyGroup,
-    AnySubscription,
-    Handle,
-    Seconds,
-    check_options,
-    is_number,
-    renewal_timeout,
-)
-from paxos.recipes.loop_or_thread import WATCH_SECONDS, clock_of_loop, finish, runner_for
+from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, Callee, Handle, Seconds, is_number, renewal_timeout
+from paxos.recipes.loop_or_thread import WATCH_SECONDS, Renewals, clock_of_loop
+from paxos.recipes.subscriber import Subscriber
 
 Name = Annotated[str, msgspec.Meta(max_length=1000)]
 ClaimId = Annotated[bytes, msgspec.Meta(max_length=32)]
@@ -78,6 +60,7 @@ MIN_TIMEOUT_SECONDS: Final = 4.0
 HOLDER_QUERY_SECONDS: Final = 1.0
 #: One ``wake`` expires, or requests confirmation from, at most this many claims.
 CLAIMS_AT_ONCE: Final = 50
+_TOPICS: Final = "locks/"
 
 
 class LockLost(PaxosError):
@@ -124,7 +107,7 @@ class _Line:
 
 
 def _topic(claim: bytes) -> str:
-    return f"locks/{claim.hex()}/"
+    return f"{_TOPICS}{claim.hex()}/"
 
 
 class Lock(Recipe):
@@ -367,38 +350,32 @@ class Lock(Recipe):
         :raises InvalidValue: ``name`` or ``lease`` is not valid.
         :raises ConfigError: ``wait`` or ``timeout`` is not valid.
         """
-        runner_for(group)
         Lock.acquire(name, b"", lease)  # checks the arguments
         if not (is_number(wait) and wait >= 0):
             raise ConfigError(f"wait={wait!r:.80} must be a number of seconds, at least 0. math.inf means no limit")
-        check_options(machine, timeout)
-        terms = _Terms(group, machine, name, lease, wait if wait < 1e9 else math.inf, timeout)
+        terms = _Terms(Lock, group, machine, timeout, name, lease=lease, wait=wait if wait < 1e9 else math.inf)
         return AsyncLock(terms) if isinstance(group, Group) else SyncLock(terms)
 
 
-@dataclass(frozen=True, slots=True)
-class _Terms:
+@dataclass(frozen=True, kw_only=True)
+class _Terms(Callee[Lock]):
     """The arguments of :meth:`Lock.on`."""
 
-    group: AnyGroup
-    machine: int | None
-    name: str
     lease: float
     wait: float
-    timeout: float
 
 
 class _Claim(Handle):
     """One attempt to get a lock, from its first command to its release. ``user`` is its task or thread, if that is certain."""
 
     def __init__(self, terms: _Terms, user: object) -> None:
-        super().__init__(terms.group, terms.machine, terms.timeout)
-        self._terms = terms
-        self._id = self._runner.new_id()
+        timeout = min(terms.timeout, max(terms.wait, MIN_TIMEOUT_SECONDS))
+        super().__init__(Callee(Lock, terms.group, terms.machine, timeout))
+        self._terms, self._id = terms, b""
         self._number, self._asked = 0, 0.0  # the number of the last `acquire`, and a time before it was sent
         self._unsure = False  # whether an `acquire` may still be in flight
-        self._has_left = self._is_released = False
-        self._ended = self._runner.flag()  # ends the renewals. They go on while the release waits for cancelled writes
+        self.has_left = self._is_released = False
+        self._renewals = Renewals(self._runner, "paxos-lock")  # they go on while the release waits for cancelled writes
         self._lost = False
         self._process = os.getpid()
         self._now = clock_of_loop() if isinstance(terms.group, Group) else self._runner.now
@@ -408,12 +385,13 @@ class _Claim(Handle):
         self.token = 0
         #: The time until which the lock is certainly held.
         self.sure = -math.inf
-        self._on_loss: Callable[[], None] | None = None
+        #: Runs if a renewal shows that the lock was lost before the time ``sure``.
+        self.on_loss: Callable[[], None] | None = None
         self._trouble: PaxosError | None = None  # why the last renewal has failed
 
     def holds(self) -> bool:
         """Returns whether this claim still holds the lock. Thread-safe. Once it has returned False, it never returns True."""
-        return self._lasts() and not self._has_left
+        return self._lasts() and not self.has_left
 
     def _lasts(self) -> bool:
         if self._now() >= self.sure or self._process != os.getpid():
@@ -427,13 +405,6 @@ class _Claim(Handle):
     def seconds_until_check(self) -> float:
         return min(self.sure - self._now(), WATCH_SECONDS)
 
-    def on_loss(self, call: Callable[[], None] | None) -> None:
-        """Sets the callback that runs if a renewal shows that the lock was lost before the time ``sure``. None clears it."""
-        self._on_loss = call
-
-    def has_ended(self) -> bool:
-        return self._has_left
-
     def stands_in_way(self, terms: _Terms, user: object) -> bool:
         """Returns whether ``user`` holds the lock of ``terms`` with this claim."""
         own = self._terms
@@ -443,10 +414,11 @@ class _Claim(Handle):
     async def take(self, lock: object) -> int:
         """Waits for the lock. The lease is then renewed until ``leave`` is called, or until nothing refers to ``lock``."""
         try:
-            await self._wait()
-            self._runner.spawn(self._renew(weakref.ref(lock)), "paxos-lock")
+            with (subscriber := Subscriber.borrow(self._callee)) as self._id:
+                await self._wait(subscriber)
+            self._renewals.start(self._until_renewal(self._asked), partial(self._renew, weakref.ref(lock)))
         except BaseException as error:
-            self._ended.set()
+            self._renewals.stop()
             if isinstance(error, GeneratorExit):  # the coroutine is destroyed, so it must not await
                 self._withdraw_later()
             elif self._may_exist(error):
@@ -460,33 +432,18 @@ class _Claim(Handle):
             return self._terms.wait > 0
         return not isinstance(error, TypeError | ConfigError)
 
-    async def _wait(self) -> None:
-        terms, now = self._terms, self._now
-        until = now() + terms.wait
-        events: AnySubscription | None = None
-        try:
-            while (token := await self._acquire(until)) is None:
-                if not terms.wait:
-                    raise await self._busy()
-                try:
-                    grant = None
-                    if events is None:
-                        grant, cursor = await self._read_with_cursor(Lock.grant(terms.name, self._id))
-                        events = self._subscribe(Lock, _topic(self._id), cursor) if grant is None else None
-                    if events is not None:
-                        event = await self._next_event(events, max(until - now(), 0))
-                        grant = None if event is None else event.value
-                except EventsLost:  # retry `acquire`: it returns the present state, and requeues after a restore
-                    events, grant = None, Grant(None)
-                if grant is None:
-                    raise await self._busy()
-                # The event may be stale. The claim may even have lost that grant, and rejoined the queue.
-                if grant.token is not None and grant.number == self._number and self._is_fresh():
-                    token = grant.token
-                    break
-        finally:
-            if events is not None:
-                events.close()
+    async def _wait(self, subscriber: Subscriber) -> None:
+        terms = self._terms
+        until = self._now() + terms.wait
+        while (token := await self._acquire(until)) is None:
+            missed = Lock.grant(terms.name, self._id)
+            if not terms.wait or (news := await subscriber.wait(_TOPICS, self._id, missed, None, until)) is None:
+                raise await self._busy()
+            grant = news.value if isinstance(news, Event) else news
+            # The event may be stale. The claim may even have lost that grant, and rejoined the queue.
+            if grant.token is not None and grant.number == self._number and self._is_fresh():
+                token = grant.token
+                break
         self.token, self.sure = token, self._asked + SURE_SHARE * terms.lease
 
     def _is_fresh(self) -> bool:
@@ -496,14 +453,14 @@ class _Claim(Handle):
     async def _acquire(self, until: float) -> int | None:
         """Returns the token, or None if another claim holds the lock."""
         terms, now = self._terms, self._now
-        self._timeout = min(terms.timeout, max(until - now(), MIN_TIMEOUT_SECONDS))
-        give_up = now() + self._timeout
+        timeout = min(terms.timeout, max(until - now(), MIN_TIMEOUT_SECONDS))
+        give_up = now() + timeout
         while now() < give_up:
             self._number, self._asked = self._number + 1, now()
             call = Lock.acquire(terms.name, self._id, terms.lease, terms.wait > 0, self._number, self._runner.process())
             self._unsure = True
             try:
-                token = await self._execute(call)
+                token = await self._execute(call, timeout=timeout)
             except OutcomeUnknown as error:  # the claim is withdrawn, so the outcome does not matter to the caller
                 raise NotAvailable(
                     f"the lock {terms.name!r:.80} was not taken, because no answer came in time"
@@ -528,29 +485,30 @@ class _Claim(Handle):
             return LockBusy(f"{text}. Its holder is unknown: {error}")
         return LockBusy(f"{text}. Its holder is {holder}" if holder else text)
 
-    async def _renew(self, lock: weakref.ref[object]) -> None:
-        lease, now = self._terms.lease, self._now
-        asked = self.sure - SURE_SHARE * lease
-        while not await self._ended.wait_for(max(asked + lease / 8 - now(), 0)) and self._lasts():
-            if lock() is None and not self._has_left:  # the lock was garbage-collected, so nobody can leave the block
-                self.user, self._lost = None, True
-                await self._release(lease / 4)
-                return
-            asked = now()
-            self._timeout = renewal_timeout(lease, max(self.sure - asked, 0))
-            try:
-                renewed = await self._execute(Lock.renew(self._terms.name, self.token))
-            except PaxosError as error:  # if no attempt succeeds, the claim expires at the time `sure`
-                self._trouble = error
-                continue
-            if not self._lasts():
-                return
-            if renewed:
-                self.sure, self._trouble = asked + SURE_SHARE * lease, None
-            else:
-                self._lost = True
-                if self._on_loss is not None:
-                    self._on_loss()
+    def _until_renewal(self, asked: float) -> float:
+        return max(asked + self._terms.lease / 8 - self._now(), 0)
+
+    async def _renew(self, lock: weakref.ref[object]) -> float | None:
+        lease, asked = self._terms.lease, self._now()
+        if not self._lasts():
+            return None
+        if lock() is None and not self.has_left:  # the lock was garbage-collected, so nobody can leave the block
+            self.user, self._lost = None, True
+            await self._release(lease / 4)
+            return None
+        timeout = renewal_timeout(lease, max(self.sure - asked, 0))
+        try:
+            renewed = await self._execute(Lock.renew(self._terms.name, self.token), timeout=timeout)
+        except PaxosError as error:  # if no attempt succeeds, the claim expires at the time `sure`
+            self._trouble = error
+            return self._until_renewal(asked)
+        if renewed and self._lasts():
+            self.sure, self._trouble = asked + SURE_SHARE * lease, None
+            return self._until_renewal(asked)
+        self._lost = True
+        if self.on_loss is not None:
+            self.on_loss()
+        return None
 
     async def leave(self) -> LockLost | None:
         """Releases the lock. Returns the error for the caller if the lock was not held all the time."""
@@ -571,38 +529,26 @@ class _Claim(Handle):
         except TEMPORARY_ERRORS:
             self._withdraw_later()
         except PaxosError:  # such as NodeClosed; the claim ends by itself
-            self._ended.set()
+            self._renewals.stop()
         except BaseException:
             self._withdraw_later()
             raise
         return True
 
     async def _send_release(self, timeout: float) -> int | None:
-        self._has_left, self._timeout = True, timeout
-        token = await self._execute(Lock.release(self._terms.name, self._id, self._unsure))
+        self.has_left = True
+        token = await self._execute(Lock.release(self._terms.name, self._id, self._unsure), timeout=timeout)
         self._is_released = True
-        self._ended.set()
+        self._renewals.stop()
         return token
 
     def _withdraw_later(self) -> None:
-        work = self._withdraw()
-        try:
-            self._runner.spawn(work, "paxos-lock")
-        except RuntimeError:  # the event loop or the interpreter has ended; the claim ends by itself
-            work.close()
+        if not self._try_to_spawn(self._withdraw(), "paxos-lock"):
             self._lost = True
 
     async def _withdraw(self) -> None:
-        give_up = self._now() + WITHDRAWAL_SECONDS
-        with contextlib.suppress(PaxosError):  # such as NodeClosed; the claim ends by itself
-            while self._now() < give_up:
-                try:
-                    await self._send_release(MIN_TIMEOUT_SECONDS)
-                except TEMPORARY_ERRORS:
-                    await self._runner.sleep(0.1)
-                else:
-                    return
-        self._ended.set()
+        await self._insist(partial(self._send_release, MIN_TIMEOUT_SECONDS), WITHDRAWAL_SECONDS)
+        self._renewals.stop()
 
 
 #: The blocks that this task or thread has entered. A new task inherits them, and so does ``asyncio.to_thread``.
@@ -627,7 +573,7 @@ class _AnyLock:
     async def _enter(self, user: object, frame: FrameType | None) -> _Claim:
         terms = self._terms
         # Check the context, not only the thread: a pool thread may have entered a block for another request.
-        around = [other for each in _entered.get() if (other := each()) is not None and not other.has_ended()]
+        around = [other for each in _entered.get() if (other := each()) is not None and not other.has_left]
         if terms.wait == math.inf and any(each.stands_in_way(terms, user) for each in around):
             raise RuntimeError(
                 f"this task or thread holds the lock {terms.name!r:.80} already, so it would wait for itself. If another "
@@ -681,7 +627,7 @@ class _AnyLock:
 class SyncLock(_AnyLock):
     """A lock for threads: ``with lock as token:``. It works as :class:`AsyncLock` does. Several threads may use the same object.
 
-    A thread of the library renews the lease. Nothing can cancel the block, so call :meth:`is_held` between its steps.
+    Threads of the library renew the lease. Nothing can cancel the block, so call :meth:`is_held` between its steps.
     :exc:`LockLost` is raised at the end of the block.
     """
 
@@ -748,7 +694,7 @@ class _Guard:
         self._earlier = task.cancelling()
         self._cancelled = False
         self._timer = task.get_loop().call_later(claim.seconds_until_check(), self._check)
-        claim.on_loss(self._check)
+        claim.on_loss = self._check
         LEASES.set((*LEASES.get(), self._is_lost))
 
     def _is_lost(self) -> bool:
@@ -764,6 +710,6 @@ class _Guard:
     def end(self) -> bool:
         """Disarms the guard. Returns True if this guard, and nobody else, has cancelled the task."""
         self._timer.cancel()
-        self._claim.on_loss(None)
+        self._claim.on_loss = None
         LEASES.set(tuple(each for each in LEASES.get() if each != self._is_lost))
         return self._cancelled and self._task.uncancel() <= self._earlier

@@ -1,66 +1,87 @@
 """How a recipe waits: in an event loop, or on a thread. This is the only difference between its async and sync classes.
 
 A recipe is written once, as coroutines that await only a :class:`Runner`. The runner for threads blocks instead of
-suspending. So :func:`finish` can run such a coroutine to its end on the thread of the caller, without an event loop.
+suspending. So ``finish`` can run such a coroutine to its end on the thread of the caller, without an event loop.
 """
 
 import asyncio
 import contextlib
-import functools
-import inspect
 import math
 import os
 import threading
 import time
-from annotationlib import Format
-from collections.abc import Callable, Coroutine
-from typing import Any, Concatenate, Final, Protocol, cast
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, ClassVar, Final, cast
 
 from paxos import Group, SyncGroup
+from paxos.api.waiting import finish
+from paxos.recipes.thread_pool import ThreadPool
 from paxos.syscalls import boottime, process_name
 
 #: Timers stand still while the machine is suspended. So whoever waits for the end of a lease reads the clock this often.
 WATCH_SECONDS: Final = 0.25
 _tasks: Final[set[asyncio.Task[None]]] = set()  # an event loop refers to its tasks only weakly
+type Work = Callable[[], Coroutine[Any, Any, None]]
 
 
-class Flag(Protocol):
+class Flag:
     """An ``asyncio.Event`` or a ``threading.Event``, with a common method for waiting."""
 
-    def set(self) -> None: ...
-    def clear(self) -> None: ...
-    def is_set(self) -> bool: ...
+    def __init__(self, event: asyncio.Event | threading.Event) -> None:
+        self._event, self.set, self.clear = event, event.set, event.clear
+
     async def wait_for(self, seconds: float = math.inf) -> bool:
         """Waits until the flag is set, but at most ``seconds``. Returns whether it is set."""
+        limit = None if seconds == math.inf else seconds
+        if not isinstance(self._event, asyncio.Event):
+            return self._event.wait(limit)
+        if self._event.is_set():
+            return True
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(limit):
+                await self._event.wait()
+        return self._event.is_set()
 
 
-class Runner(Protocol):
-    """The event loop or the threads of a caller."""
+class Runner:
+    """The threads of a caller. A subclass stands for the event loop."""
+
+    _pool: ClassVar[ThreadPool | None] = None  # made at its first use, after gevent may have replaced the threads
 
     def now(self) -> float:
         """Returns the time of a monotonic clock, in seconds. It keeps running while the machine is suspended."""
+        return boottime()
 
     async def result(self, called: Any) -> Any:
         """Resolves the return value of a group's or subscription's method: awaits it with asyncio, or else returns it as is."""
+        return called
 
-    async def sleep(self, seconds: float) -> None: ...
+    async def sleep(self, seconds: float) -> None:
+        time.sleep(max(seconds, 0))
+
     def new_id(self) -> bytes:
         """Returns 16 random bytes. In a simulation they depend only on the seed."""
+        return os.urandom(16)
 
     def process(self) -> str:
         """Returns the id and the host of this process, for people. In a simulation the text is always the same."""
+        return process_name()
 
-    def flag(self) -> Flag: ...
+    def flag(self) -> Flag:
+        return Flag(threading.Event())
+
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
-        """Runs a coroutine concurrently, in a task or on a daemon thread. It must end by itself, such as when a flag is set."""
+        """Runs a coroutine concurrently, in a task with this name or on a thread of the pool. It must end by itself."""
+        self._threads().run(lambda: finish(work))
 
+    def later(self, seconds: float, work: Work, name: str) -> Callable[[], object]:
+        """Spawns ``work()`` after ``seconds``. Returns the function that cancels this. With threads, that may come too late."""
+        return self._threads().later(seconds, lambda: finish(work()))
 
-class _LoopFlag(asyncio.Event):
-    async def wait_for(self, seconds: float = math.inf) -> bool:
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(None if seconds == math.inf else seconds):
-                await self.wait()
-        return self.is_set()
+    def _threads(self) -> ThreadPool:
+        if (pool := Runner._pool) is None or pool.forked:
+            pool = Runner._pool = ThreadPool()
+        return pool
 
 
 def clock_of_loop() -> Callable[[], float]:
@@ -69,7 +90,7 @@ def clock_of_loop() -> Callable[[], float]:
     return loop.time if hasattr(loop, "random_bytes") else boottime
 
 
-class _InLoop:
+class _InLoop(Runner):
     def now(self) -> float:
         return clock_of_loop()()
 
@@ -87,81 +108,39 @@ class _InLoop:
         return "a simulated process" if hasattr(asyncio.get_running_loop(), "random_bytes") else process_name()
 
     def flag(self) -> Flag:
-        return _LoopFlag()
+        return Flag(asyncio.Event())
 
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
         task = asyncio.get_running_loop().create_task(work, name=name)
         _tasks.add(task)
         task.add_done_callback(_tasks.discard)
 
-
-class _ThreadFlag:
-    def __init__(self) -> None:
-        self._event = threading.Event()  # wrapped, not subclassed: gevent may replace the class later
-
-    def set(self) -> None:
-        self._event.set()
-
-    def clear(self) -> None:
-        self._event.clear()
-
-    def is_set(self) -> bool:
-        return self._event.is_set()
-
-    async def wait_for(self, seconds: float = math.inf) -> bool:
-        return self._event.wait(None if seconds == math.inf else seconds)
+    def later(self, seconds: float, work: Work, name: str) -> Callable[[], object]:
+        return asyncio.get_running_loop().call_later(seconds, lambda: self.spawn(work(), name)).cancel
 
 
-class _OnThreads:
-    def now(self) -> float:
-        return boottime()
+class Renewals:
+    """Repeats a step in the background. It has a task or a thread only during a step, and most leases end before the first."""
 
-    async def result(self, called: Any) -> Any:
-        return called
+    def __init__(self, runner: Runner, name: str) -> None:
+        self._runner, self._name = runner, name
+        self._step: Callable[[], Awaitable[float | None]] | None = None
+        self._cancel: Callable[[], object] = lambda: None
 
-    async def sleep(self, seconds: float) -> None:
-        time.sleep(max(seconds, 0))
+    def start(self, seconds: float, step: Callable[[], Awaitable[float | None]]) -> None:
+        """Runs ``step`` after ``seconds``. Each step returns the seconds until the next one, or None if it is the last."""
+        self._step = step
+        self._cancel = self._runner.later(seconds, self._run, self._name)
 
-    def new_id(self) -> bytes:
-        return os.urandom(16)
+    def stop(self) -> None:
+        self._step = None
+        self._cancel()
 
-    def process(self) -> str:
-        return process_name()
-
-    def flag(self) -> Flag:
-        return _ThreadFlag()
-
-    def spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
-        threading.Thread(target=finish, args=(work,), name=name, daemon=True).start()
+    async def _run(self) -> None:
+        if (step := self._step) is not None and (seconds := await step()) is not None and self._step is not None:
+            self._cancel = self._runner.later(seconds, self._run, self._name)
 
 
 def runner_for(group: Group | SyncGroup) -> Runner:
-    """Returns the runner for the callers of a group. Raises TypeError for anything but a group."""
-    if isinstance(group, Group):
-        return _InLoop()
-    if isinstance(group, SyncGroup):
-        return _OnThreads()
-    raise TypeError(f"a recipe takes a node, a client or one of their groups, not {group!r:.80}")
-
-
-def finish[T](work: Coroutine[Any, Any, T]) -> T:
-    """Runs a coroutine to completion on this thread. The coroutine may await only the thread-based :class:`Runner`."""
-    try:
-        awaited = work.send(None)
-    except StopIteration as end:
-        return cast("T", end.value)
-    work.close()
-    raise RuntimeError(f"a recipe for threads has awaited {awaited!r:.80}, which needs an event loop")
-
-
-def blocking[S, **P, T](
-    method: Callable[Concatenate[S, P], Coroutine[Any, Any, T]],
-) -> Callable[Concatenate[Any, P], T]:
-    """Derives a method for threads from the method for asyncio. ``blocking(AsyncDict[V].get)`` keeps the type of the values."""
-
-    @functools.wraps(method)
-    def derived(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return finish(method(self, *args, **kwargs))
-
-    derived.__signature__ = inspect.signature(method, annotation_format=Format.STRING)  # type: ignore[attr-defined]
-    return derived
+    """Returns the runner for the callers of a group."""
+    return _InLoop() if isinstance(group, Group) else Runner()

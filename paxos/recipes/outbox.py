@@ -4,6 +4,8 @@ This is the transactional outbox pattern. The effects are jobs in a queue; see :
 repeats these steps for each group, which it calls a *tenant*:
 
     event -> _want_search -> _search -> _on_taken -> _carry_out (each effect) -> _on_success -> _acknowledge (in batches)
+
+While the group has a backlog, ``_acknowledge`` takes the next effects in the same write, and leads to ``_on_taken``.
 """
 
 import asyncio
@@ -19,24 +21,14 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, overload
 
-from paxos import (
-    ConfigError,
-    EventsLost,
-    Group,
-    NodeClosed,
-    PaxosError,
-    Subscription,
-    SyncGroup,
-    UnknownGroup,
-    VersionRefused,
-    command,
-)
-from paxos.errors import NotHere
+from paxos import Group, Subscription, SyncGroup, command
+from paxos.api.waiting import finish
+from paxos.errors import ConfigError, EventsLost, NodeClosed, NotHere, PaxosError, UnknownGroup, VersionRefused
 from paxos.recipes.base import named_classes
-from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, AnySubscription
+from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, AnySubscription, Callee, logger
 from paxos.recipes.jobs import Counts, Job, JobMachine, JobReady
-from paxos.recipes.loop_or_thread import finish, runner_for
-from paxos.recipes.workers import AsyncJobs, Rules, SyncJobs, Worker, logger
+from paxos.recipes.loop_or_thread import runner_for
+from paxos.recipes.workers import AsyncJobs, Rules, SyncJobs, Worker
 from paxos.typed.codec.hints import choices_of
 from paxos.typed.codec.texts import brief
 
@@ -53,9 +45,9 @@ _TIMEOUT_SECONDS: Final = 5.0
 #: not counted, so slow groups cannot block the others for long.
 _MOST_VISITS: Final = 32
 _SLOW_VISIT_SECONDS: Final = 0.1
-#: Finished effects are deleted together: after _GATHER_SECONDS, or once _GATHER_SHARE of the group's running effects have
-#: finished.
-_GATHER_SECONDS, _GATHER_SHARE = 0.05, 1 / 4
+#: Finished effects are deleted together: after _GATHER_SECONDS, or _REST_SECONDS after _GATHER_SHARE of the group's running
+#: effects have finished, or once all have. Threads finish one after the other, so without that rest a batch would be a share.
+_GATHER_SECONDS, _GATHER_SHARE, _REST_SECONDS = 0.05, 1 / 4, 0.003
 #: The maximum number of effects that one search takes.
 _MOST_EFFECTS: Final = 256
 #: The initial and the maximum backoff after an error in a group, in seconds.
@@ -119,7 +111,7 @@ class Outbox[T = Any](JobMachine[T]):
     @classmethod
     def outbox(cls, group: AnyGroup, *, timeout: float = 10.0) -> AsyncJobs[T] | SyncJobs[T]:
         """Returns the outbox of one group for an operator: its counts, and its dead letters."""
-        return (AsyncJobs if isinstance(group, Group) else SyncJobs)(cls, group, _NAME, None, timeout)
+        return (AsyncJobs if isinstance(group, Group) else SyncJobs)(Callee(cls, group, None, timeout, _NAME))
 
 
 def effect_id(group: str, job: Job[Any]) -> str:
@@ -150,7 +142,7 @@ def run_outbox(
     exception, the function logs it, and the effect gets another attempt. It also logs the errors of a group, and tries again.
 
     :param outboxes: your subclass of :class:`Outbox`, or a list of such classes.
-    :param handler: gets an :class:`Effect`. With asyncio it is an ``async def`` function. Otherwise it runs on threads.
+    :param handler: gets an :class:`Effect`. With asyncio it is an ``async def`` function. Otherwise it runs on pooled threads.
     :param attempts: an effect becomes a dead letter when the attempt with this number fails. None: never.
     :param pause: seconds after the first failed attempt. The pause doubles with each attempt, up to 10 minutes.
     :param time_limit: the timeout of an attempt, in seconds. With asyncio the handler is cancelled. A thread keeps running.
@@ -227,12 +219,12 @@ class _Delivery:
     async def run(self) -> None:
         self._runner.spawn(self._dispatch(), "paxos-outbox")
         try:
-            self._post(partial(self._add, 0, ""))
+            self._post(partial(self._update_tenants, {0: ""}))
             while not await self._follow_groups():
                 await self._runner.sleep(1)
         finally:
             self._stopped = True
-            self._wakeup.set()
+            self._post(self._stop)
             await self._idle.wait_for(_TIMEOUT_SECONDS)  # meanwhile, the visits return their effects to the queues
 
     async def _follow_groups(self) -> bool:
@@ -273,7 +265,7 @@ class _Delivery:
 
     async def _dispatch(self) -> None:
         try:
-            while not self._stopped:
+            while True:
                 self._wakeup.clear()
                 while self._posted:
                     self._posted.popleft()()
@@ -283,25 +275,17 @@ class _Delivery:
                 self._young = {visit: until for visit, until in self._young.items() if until > now}
                 while self._due and len(self._young) < _MOST_VISITS:
                     self._begin_visit(partial(self._search, self._due.popleft()))
+                if self._stopped and not (self._tenants or self._visits or self._finished):
+                    return
                 until = min(self._young.values()) if self._due else math.inf
-                if not self._stopped:
-                    await self._wakeup.wait_for(min(until, self._timers[0][0] if self._timers else until) - now)
-            self._update_tenants({})
-            for task in filter(None, self._visits.values()):
-                task.cancel()
-            while self._visits or self._finished:
-                for worker, (_, jobs) in list(self._finished.items()):
-                    self._flush(worker, jobs)
-                await self._wakeup.wait_for()
-                self._wakeup.clear()
-                while self._posted:
-                    self._posted.popleft()()
+                await self._wakeup.wait_for(min(until, self._timers[0][0] if self._timers else until) - now)
         finally:
             self._idle.set()
 
-    def _add(self, id_: int, name: str) -> None:
-        tenant = self._tenants[id_] = _Tenant(name, self._node.group(name) if name else self._node)
-        self._want_search(tenant)
+    def _stop(self) -> None:
+        self._update_tenants({})
+        for task in filter(None, self._visits.values()):
+            task.cancel()
 
     def _update_tenants(self, names: dict[int, str]) -> None:
         for id_ in [id_ for id_ in self._tenants if id_ not in names]:
@@ -311,45 +295,54 @@ class _Delivery:
                 events.close()
         for id_, name in names.items():
             if id_ not in self._tenants and not self._stopped:
-                self._add(id_, name)
+                self._tenants[id_] = _Tenant(name, self._node.group(name) if name else self._node)
+                self._want_search(self._tenants[id_])
 
-    def _want_search(self, tenant: _Tenant) -> None:
-        tenant.wanted = True
-        self._queue_search(tenant)
-
-    def _queue_search(self, tenant: _Tenant) -> None:
-        if tenant.wanted and not (tenant.looking or tenant.gone) and len(tenant.running) < self._concurrency:
-            tenant.wanted, tenant.looking = False, True
+    def _want_search(self, tenant: _Tenant, wanted: bool = True) -> None:
+        """Queues a search if the group needs one, and can have one now."""
+        tenant.wanted |= wanted
+        if self._claim_search(tenant):
             self._due.append(tenant)
+
+    def _claim_search(self, tenant: _Tenant) -> bool:
+        """Returns whether the caller must begin a search."""
+        if due := tenant.wanted and not (tenant.looking or tenant.gone) and self._room(tenant) > 0:
+            tenant.wanted, tenant.looking = False, True
+        return due
+
+    def _room(self, tenant: _Tenant) -> int:
+        return min(self._concurrency - len(tenant.running), _MOST_EFFECTS)
 
     def _on_search_ended(self, tenant: _Tenant, again: bool) -> None:
         tenant.looking = False
-        tenant.wanted |= again
-        self._queue_search(tenant)
+        self._want_search(tenant, again)
 
     def _on_taken(self, tenant: _Tenant, worker: Worker, jobs: list[Job[Any]]) -> None:
+        tenant.running.update(tickets := [job.ticket for job in jobs])
+        # A hung thread cannot be stopped. Free its slot after the time limit, so that it does not block its group.
+        if isinstance(self._node, SyncGroup):
+            self._later(self._time_limit, partial(self._free_slots, tenant, tickets))
         for job in jobs:
-            tenant.running.add(job.ticket)
-            # A hung thread cannot be stopped. Free its slot after the time limit, so that it does not block its group.
-            if isinstance(self._node, SyncGroup):
-                self._later(self._time_limit, partial(self._free_slots, tenant, [job.ticket]))
             self._begin_visit(partial(self._carry_out, tenant, worker, job))
         self._on_search_ended(tenant, True)
 
     def _on_success(self, tenant: _Tenant, worker: Worker, job: Job[Any]) -> None:
-        """Collects finished effects. They are deleted in one write, and the next search fills their slots in one write."""
+        """Collects finished effects. They are deleted in one write."""
         _, jobs = self._finished.setdefault(worker, (tenant, []))
         jobs.append(job)
         if (enough := len(jobs) >= _GATHER_SHARE * len(tenant.running)) or len(jobs) == 1:
-            self._later(0 if enough else _GATHER_SECONDS, partial(self._flush, worker, jobs))
+            pause = 0 if len(jobs) >= len(tenant.running) else _REST_SECONDS if enough else _GATHER_SECONDS
+            self._later(pause, partial(self._flush, worker, jobs))
 
     def _flush(self, worker: Worker, jobs: list[Job[Any]]) -> None:
         if worker in self._finished and self._finished[worker][1] is jobs:
-            self._begin_visit(partial(self._acknowledge, worker, *self._finished.pop(worker)))
+            tenant, _ = self._finished.pop(worker)
+            tenant.running.difference_update([job.ticket for job in jobs])
+            self._begin_visit(partial(self._acknowledge, worker, tenant, jobs, self._claim_search(tenant)))
 
     def _free_slots(self, tenant: _Tenant, tickets: list[str]) -> None:
         tenant.running.difference_update(tickets)
-        self._queue_search(tenant)
+        self._want_search(tenant, False)
 
     def _begin_visit(self, work: Callable[[], Awaitable[None]]) -> None:
         self._young[work], self._visits[work] = self._runner.now() + _SLOW_VISIT_SECONDS, None
@@ -374,7 +367,9 @@ class _Delivery:
         try:
             ready = 0 if tenant.gone else await self._count_ready(tenant)
             worker = await self._worker_of(tenant) if ready else None
-            if worker is not None and (jobs := await self._take(tenant, worker, ready)) is not None:
+            jobs = await worker.take_many(min(ready, self._room(tenant))) if worker else []
+            # A paused group hands out no effects. It emits an event when it resumes.
+            if worker and (jobs or not (await self._runner.result(tenant.group.status())).paused):
                 self._post(partial(self._on_taken, tenant, worker, jobs))
             else:
                 if tenant.events is not None:
@@ -395,11 +390,6 @@ class _Delivery:
         finally:
             if tenant.gone and (events := tenant.events) is not None:
                 events.close()
-
-    async def _take(self, tenant: _Tenant, worker: Worker, ready: int) -> list[Job[Any]] | None:
-        """Takes ready effects. Returns None if the group is paused, in which case the group emits an event when it resumes."""
-        jobs = await worker.take_many(min(ready, self._concurrency - len(tenant.running), _MOST_EFFECTS))
-        return None if not jobs and (await self._runner.result(tenant.group.status())).paused else jobs
 
     async def _count_ready(self, tenant: _Tenant) -> int:
         """Returns how many effects are ready. If none is, the group's subscription gets an event when an effect becomes ready."""
@@ -424,7 +414,7 @@ class _Delivery:
         for machine_class in self._classes if tenant.worker is None else ():
             with contextlib.suppress(TypeError):  # the group has another class
                 await self._runner.result(tenant.group.read(machine_class.count_jobs(_NAME), timeout=_TIMEOUT_SECONDS))
-                tenant.worker = Worker(machine_class, tenant.group, _NAME, None, _TIMEOUT_SECONDS, self._rules)
+                tenant.worker = Worker(Callee(machine_class, tenant.group, None, _TIMEOUT_SECONDS, _NAME), self._rules)
                 break
         if tenant.worker is None:
             logger.warning("the group %r has side effects, but run_outbox() was not given its class", tenant.name)
@@ -457,9 +447,14 @@ class _Delivery:
         else:
             self._post(partial(self._on_success, tenant, worker, job))
 
-    async def _acknowledge(self, worker: Worker, tenant: _Tenant, jobs: list[Job[Any]]) -> None:
+    async def _acknowledge(self, worker: Worker, tenant: _Tenant, jobs: list[Job[Any]], searches: bool) -> None:
+        taken: list[Job[Any]] = []
         try:
             with contextlib.suppress(PaxosError):  # the worker keeps trying, and at worst the effects run again
-                await worker.ack(*jobs)
+                if searches:
+                    taken = await worker.take_many(self._room(tenant), jobs)
+                else:
+                    await worker.ack(*jobs)
         finally:
-            self._post(partial(self._free_slots, tenant, [job.ticket for job in jobs]))
+            if searches:
+                self._post(partial(self._on_taken, tenant, worker, taken))

@@ -2,14 +2,13 @@
 
 import math
 import os
-from types import TracebackType
 from typing import Any, Self, overload
 
 from paxos import Group, SyncGroup, command
-from paxos.recipes.handle import AnyGroup, wait_limit
+from paxos.api.waiting import blocking, finish
+from paxos.recipes.handle import AnyGroup, Callee, Handle, wait_limit
 from paxos.recipes.jobs import Delay, Job, JobMachine, Name
-from paxos.recipes.loop_or_thread import blocking, finish
-from paxos.recipes.workers import AsyncJobs, Jobs, Rules, SyncJobs, Worker
+from paxos.recipes.workers import AsyncJobs, Rules, SyncJobs, Worker
 
 
 class Queue[T = Any](JobMachine[T]):
@@ -54,24 +53,15 @@ class Queue[T = Any](JobMachine[T]):
             node that knows a leader.
         :raises InvalidValue, ConfigError: the name or an option is not valid.
         """
-        rules = Rules(visibility, attempts, pause)
-        return (AsyncQueue if isinstance(group, Group) else SyncQueue)(cls, group, name, machine, timeout, rules)
+        callee, rules = Callee(cls, group, machine, timeout, name), Rules(visibility, attempts, pause)
+        return (AsyncQueue if isinstance(group, Group) else SyncQueue)(callee, rules)
 
 
-class _QueueHandle(Jobs):
-    _machine_class: type[Queue[Any]]
-
-    def __init__(
-        self,
-        machine_class: type[Queue[Any]],
-        group: AnyGroup,
-        name: str,
-        machine: int | None,
-        timeout: float,
-        rules: Rules,
-    ) -> None:
-        super().__init__(machine_class, group, name, machine, timeout)
-        self._worker = Worker(machine_class, group, name, machine, timeout, rules)
+class _QueueHandle(Handle[Queue[Any]]):
+    def __init__(self, callee: Callee, rules: Rules) -> None:
+        super().__init__(callee)
+        self._machine_class.count_jobs(self._name)  # checks the name
+        self._worker = Worker(callee, rules)
 
 
 class AsyncQueue[T = Any](_QueueHandle, AsyncJobs[T]):
@@ -139,7 +129,7 @@ class SyncQueue[T = Any](_QueueHandle, SyncJobs[T]):
     extend = blocking(AsyncQueue.extend)
 
     def job(self) -> SyncJobBlock[T]:
-        """Waits for a job, and keeps it while a block runs; see :meth:`AsyncQueue.job`. A thread keeps extending the job."""
+        """Waits for a job, and keeps it while a block runs; see :meth:`AsyncQueue.job`. Other threads extend the job."""
         return SyncJobBlock(self._worker)
 
     @overload
@@ -173,7 +163,7 @@ class _JobBlock[T = Any]:
         self._worker.begin(job, self)
         return job
 
-    async def _exit(self, error: BaseException | None) -> None:
+    async def _exit(self, _type: object, error: BaseException | None, _trace: object) -> None:
         if self._process == os.getpid():  # after a fork in the block, the job belongs to the parent
             await self._worker.end(self._job, error, stopped=not isinstance(error, Exception))
 
@@ -184,10 +174,7 @@ class AsyncJobBlock[T = Any](_JobBlock[T]):
     async def __aenter__(self) -> Job[T]:
         return await self._enter()
 
-    async def __aexit__(
-        self, error_type: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        await self._exit(error)
+    __aexit__ = _JobBlock._exit
 
 
 class SyncJobBlock[T = Any](_JobBlock[T]):
@@ -196,7 +183,4 @@ class SyncJobBlock[T = Any](_JobBlock[T]):
     def __enter__(self) -> Job[T]:
         return finish(self._enter())
 
-    def __exit__(
-        self, error_type: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        finish(self._exit(error))
+    __exit__ = blocking(_JobBlock._exit)

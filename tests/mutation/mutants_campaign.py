@@ -194,8 +194,8 @@ CAMPAIGN: Final[tuple[Mutant, ...]] = (
         "one-try-to-release",
         "liveness: a lock stays taken if its release meets a fault",
         "recipes/lock.py:_withdraw",
-        "while self._now() < give_up:",
-        "while False:",
+        "WITHDRAWAL_SECONDS",
+        "0",
     ),
     _queue(
         "cancelled-work-acknowledged",
@@ -221,9 +221,9 @@ CAMPAIGN: Final[tuple[Mutant, ...]] = (
     _queue(
         "one-try-to-give-back",
         "liveness: a job stays hidden if its return meets a fault",
-        "recipes/workers.py:_insist",
-        "await self._execute_all(calls, self._timeout)",
-        "return",
+        "recipes/workers.py:_clean_up_later",
+        "self.rules.visibility + min(self._timeout, 600)",
+        "0",
     ),
     _watch(
         "watch-cursor-passes-present-values",

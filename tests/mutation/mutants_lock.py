@@ -40,6 +40,14 @@ LOCK: Final[tuple[Mutant, ...]] = (
         hunt="test recipes/test_lock.py::test_a_waiter_does_not_trust_an_old_turn",
     ),
     Mutant(
+        "foreign-turn-is-trusted",
+        "52: a waiter relies on the turn of an earlier claim of its subscription",
+        "recipes/subscriber.py:wait",
+        "topics + id_.hex()",
+        "topics",
+        hunt="test recipes/test_waiters.py::test_a_waiter_ignores_the_grant_of_an_earlier_claim",
+    ),
+    Mutant(
         "turn-without-its-lease",
         "52: a turn with a token has a shorter lease than its waiter believes",
         "recipes/lock.py:_hand_over",
@@ -67,8 +75,8 @@ LOCK: Final[tuple[Mutant, ...]] = (
         "refused-renewal-is-ignored",
         "52: a holder goes on after its renewal was refused",
         "recipes/lock.py:_renew",
-        "if renewed:",
-        "if True:",
+        "if renewed and",
+        "if True and",
         hunt="test recipes/test_lock.py::test_a_lock_that_was_taken_away_is_lost",
     ),
     Mutant(
@@ -122,7 +130,7 @@ LOCK: Final[tuple[Mutant, ...]] = (
     Mutant(
         "release-is-not-repeated",
         "liveness: a failed release leaves the lock to nobody",
-        "recipes/lock.py:_withdraw",
+        "recipes/handle.py:_insist",
         "await self._runner.sleep(0.1)",
         "return",
         hunt="test recipes/test_lock.py::test_a_release_that_fails_or_is_cancelled_is_repeated",
@@ -131,7 +139,7 @@ LOCK: Final[tuple[Mutant, ...]] = (
         "forgotten-block-is-renewed",
         "liveness: a lock that nobody can release is renewed for ever",
         "recipes/lock.py:_renew",
-        "if lock() is None and not self._has_left:",
+        "if lock() is None and not self.has_left:",
         "if False:",
         hunt="test recipes/test_lock.py::test_each_way_out_releases_the_lock",
     ),

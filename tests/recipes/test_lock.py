@@ -598,7 +598,7 @@ def group(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[paxos.Sync
         with paxos.connect_sync(serve) as client:
             yield locks if request.param == "node" else client.group("locks")
     for thread in threading.enumerate():
-        if thread.name == "paxos-lock":
+        if thread.name == "paxos-recipes":
             thread.join(DEADLINE)
 
 

@@ -321,7 +321,7 @@ def test_threads_serve_all_groups_until_the_end(tmp_path: Path, at_client: bool)
         got.put(effect)
 
     def own_threads() -> int:
-        return sum(thread.name in ("paxos-outbox", "paxos-queue") for thread in threading.enumerate())
+        return sum(thread.name == "paxos-recipes" for thread in threading.enumerate())
 
     with (
         paxos.SyncNode.open(tmp_path / "1", node_id=1, cluster=book(1), kinds=KINDS, serve=serve) as node,
@@ -422,6 +422,40 @@ async def test_a_finished_effect_is_deleted_soon_and_without_a_busy_wait(world: 
             await world.sleep(0.5)
             assert await SeatsV1.outbox(node).counts() == Counts(taken=5)
     assert waits.call_count < 100
+
+
+@simulate(Orders, **QUIET | {"tuning": paxos.Tuning(batch_bytes=1 << 16)})
+async def test_a_backlog_takes_one_write_for_each_batch(world: SimCluster) -> None:
+    node = world.node(1)
+    await node.execute_many([Orders.order("tea")] * 160)
+    before = (await node.status()).chosen
+    with patch.object(node, "read", wraps=node.read) as reads:
+        async with serving(node, concurrency=8) as receiver:
+            await world.sleep(2)
+    assert len(receiver.got) == 160
+    assert (await node.status()).chosen - before <= 160 / 8 + 3
+    assert reads.call_count < 10
+
+
+@simulate(Orders, **QUIET)
+async def test_effects_run_once_while_requests_for_more_wait_and_fail(world: SimCluster) -> None:
+    node = world.node(1)
+    execute_many = node.execute_many
+
+    async def overloaded(calls: Any, **options: Any) -> Any:
+        if "delete_job" in repr(calls[0]) and "take_job" in repr(calls[-1]):
+            await asyncio.sleep(3)
+            raise paxos.Overloaded("only the calls of leases get through")
+        return await execute_many(calls, **options)
+
+    await node.execute_many([Orders.order(str(number)) for number in range(4)])
+    with patch.object(node, "execute_many", overloaded):
+        async with serving(node, concurrency=2, visibility=1) as receiver:
+            await world.sleep(2.5)
+            assert await Orders.outbox(node).counts() == Counts(ready=2, taken=2)
+            await world.sleep(10)
+            assert await Orders.outbox(node).counts() == Counts()
+    assert [effect.item for effect in receiver.got] == ["0", "1", "2", "3"]
 
 
 class NewOrders(Orders):

@@ -1,0 +1,80 @@
+"""The daemon threads that do the background work of recipes, now or after a delay. They end when they have been idle.
+
+The pool has no limit, because work may block for ever, and must not delay the renewal of a lease. ``ThreadPoolExecutor`` would
+keep its threads, and wait for them at the exit.
+"""
+
+import math
+import queue
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from contextvars import Context
+from functools import partial
+from typing import Final
+
+from paxos.group.tasks._forks import ProcessBound
+from paxos.syscalls import has_greenlets, monotonic
+
+#: A thread ends after this many seconds without work.
+IDLE_SECONDS: Final = 0.5
+#: The timers are searched at most once in this many seconds.
+_STEP_SECONDS: Final = 0.005
+type _Work = Callable[[], object]
+
+
+class ThreadPool(ProcessBound):
+    """The threads and timers of one process. Any thread may call its methods."""
+
+    def __init__(self) -> None:
+        self._idle: list[queue.SimpleQueue[_Work]] = []  # the newest goes first, so that surplus threads end
+        self._timers: dict[object, tuple[float, _Work]] = {}
+        self._next = math.inf  # a thread searches the timers at this time, or before it
+        self._lock = threading.RLock()  # a finalizer may leave a block while its thread holds the lock
+        self._changed = threading.Condition(self._lock)
+
+    def run(self, work: _Work) -> None:
+        """Calls a function on an idle thread, or on a new one. Raises RuntimeError if threads have run out."""
+        try:
+            self._idle.pop().put(work)
+        except IndexError:
+            (inbox := queue.SimpleQueue[_Work]()).put(work)
+            threading.Thread(target=self._serve, args=(inbox,), name="paxos-recipes", daemon=True).start()
+
+    def _serve(self, inbox: queue.SimpleQueue[_Work]) -> None:
+        while True:
+            try:
+                work = inbox.get(timeout=IDLE_SECONDS)
+            except queue.Empty:
+                if self.forked and has_greenlets():  # a greenlet survives a fork, but `threading` cannot end it
+                    inbox.get()
+                with suppress(ValueError):  # `run` has just chosen this thread
+                    return self._idle.remove(inbox)
+            else:
+                Context().run(work)
+                del work
+                self._idle.append(inbox)
+
+    def later(self, seconds: float, work: _Work) -> Callable[[], object]:
+        """Like :meth:`run`, after a delay. Returns the function that cancels this. Usually neither step wakes a thread."""
+        with self._lock:
+            key, at = object(), monotonic() + seconds
+            if self._next == math.inf:
+                self.run(self._watch)
+            elif at < self._next:
+                self._changed.notify()
+            self._timers[key], self._next = (at, work), min(self._next, at)
+        return partial(self._timers.pop, key, None)
+
+    def _watch(self) -> None:
+        with self._lock:
+            while self._next < math.inf:
+                self._changed.wait(min(max(self._next - monotonic(), _STEP_SECONDS), IDLE_SECONDS))
+                if self.forked:  # this is a greenlet, and the timers are those of the parent
+                    return
+                now = monotonic()
+                for key, work in [(key, work) for key, (at, work) in self._timers.copy().items() if at <= now]:
+                    with suppress(RuntimeError):  # threads have run out, so the next step tries again
+                        self.run(work)
+                        self._timers.pop(key, None)
+                self._next = min([at for at, _ in self._timers.copy().values()], default=math.inf)
