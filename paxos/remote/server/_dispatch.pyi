@@ -72,6 +72,17 @@ class ServedCall:
     def set_exception(self, error: BaseException, /) -> None: ...
     def set_raised(self, error: BaseException, /) -> None: ...
 
+@final
+class GroupCommit:
+    """Holds small writes until as many have arrived as were in flight before, so that they share an instance and a sync.
+
+    That helps only if the callers come back soon. So a *sample* measures the throughput without holding. A *trial* then holds
+    writes for as long as it stays ahead of that rate. The pause doubles after each trial that has gained little.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None: ...
+    def time_out(self) -> None: ...
+
 @disjoint_base
 class Dispatcher:
     """The compiled base of a connection. It also stores the fields of the subclass that each request needs."""

@@ -31,6 +31,10 @@ cdef enum Word:
     NUMBER = 1
     GROUP, NAME, HEADER, ARGUMENTS
 
+cdef double SAMPLE_SECONDS = 0.05, TRIAL_SECONDS = 2, LONGEST_PAUSE_SECONDS = 10, IDLE_SECONDS = 0.1, LONGEST_WAIT_SECONDS = 0.01
+cdef double LEAST_WRITES = 3, LEAST_GAIN = 1.03     # in flight during a sample; of the throughput in a trial
+cdef double FIRST_WAITS = 3, MOST_WAITS = 8         # the credit of a trial, as multiples of its longest wait
+
 FEW_BYTES, CALL_BYTES, REPLY_BYTES, RESULT_BYTES = UNCHARGED_BYTES, 64 << 20, 4 << 20, 2 * MAX_VALUE_BYTES
 cdef object is_number = bytes.isdigit
 cdef bytes READ = rights.READ, WRITE = rights.WRITE, EVERYBODY = rights.EVERYBODY
@@ -142,6 +146,7 @@ cdef class ServedCall:
     cdef public object applied
     cdef public bint is_withdrawn
     cdef list args                      # None after the end
+    cdef GroupCommit counted_by
     cdef object run, reference, __weakref__
     cdef Py_ssize_t cost
     cdef bint has_ended, is_read, is_cancellable, names_position
@@ -153,6 +158,16 @@ cdef class ServedCall:
         cdef list words = self.args[ARGUMENTS - 4:]
         words[0], words[1], words[2], words[3] = self, group, reply, timeout
         PyObject_Vectorcall(self.run, PySequence_Fast_ITEMS(words), len(words), NULL)
+
+    cdef begin(self, bint is_for_groups):
+        """Finds the group, and starts the call there."""
+        try:
+            if is_for_groups and (self.args[GROUP] or self.header.group_id):
+                self.connection._run_in_named_group(self, self.args)
+            else:
+                self.start(self.connection.server.runtime.first, self, self.header.timeout)
+        except Exception as error:
+            self.set_exception(error)
 
     def refer_to(self, reference):
         self.reference = reference
@@ -217,7 +232,77 @@ cdef class ServedCall:
 
     cdef end(self, bytes data):
         cost, self.cost, self.has_ended, self.args = self.cost, 0, True, None
+        if self.counted_by is not None:
+            self.counted_by.writes -= 1
+            self.counted_by = None
         self.connection.outbox.answer(data, cost)
+
+
+@cython.final
+cdef class GroupCommit:
+    """See the stub _dispatch.pyi."""
+
+    cdef object loop, timer
+    cdef list held
+    cdef Py_ssize_t writes, expected    # those without an answer; their peak since the last release
+    cdef Py_ssize_t sampled, crowding   # the writes of the sample; the sum of `writes` at their arrivals
+    cdef double arrived_at, since       # of the last write; of the sample or the trial
+    cdef double credit                  # the seconds that the trial may still lose. Above 0 only during a trial
+    cdef double interval, longest_wait  # between two writes of the sample; of a held write
+    cdef double pause, next_trial_at
+
+    def __init__(self, loop):
+        self.loop, self.held = loop, []
+
+    cdef add(self, ServedCall call, double now):
+        gap, self.arrived_at, call.counted_by = now - self.arrived_at, now, self
+        self.writes += 1
+        self.expected = max(self.expected, self.writes)
+        if gap > IDLE_SECONDS:
+            self.pause = self.next_trial_at = 0
+        if self.credit > 0:
+            self.earn(self.interval - gap, now)
+        else:
+            self.sample(gap, now)
+        if self.credit <= 0 and not self.held:
+            return call.begin(True)
+        self.held.append(call)
+        if self.credit <= 0 or len(self.held) >= self.expected:
+            self.release()
+        elif self.timer is None:
+            self.timer = self.loop.call_later(self.longest_wait, self.time_out)
+
+    cdef void sample(self, double gap, double now) noexcept:
+        """Measures the writes while none is held. Begins a trial after a sample of many concurrent ones."""
+        self.sampled, self.crowding = self.sampled + 1, self.crowding + self.writes
+        if gap <= LONGEST_WAIT_SECONDS:
+            if now - self.since < SAMPLE_SECONDS:
+                return
+            if now >= self.next_trial_at and self.crowding >= LEAST_WRITES * self.sampled:
+                mean_gap = (now - self.since) / self.sampled
+                self.longest_wait = min(2 * mean_gap * self.crowding / self.sampled, LONGEST_WAIT_SECONDS)     # Little's law
+                self.interval, self.credit, self.expected = mean_gap / LEAST_GAIN, FIRST_WAITS * self.longest_wait, self.writes
+        self.since, self.sampled, self.crowding = now, 0, 0
+
+    cdef void earn(self, double seconds, double now) noexcept:
+        self.credit = min(self.credit + seconds, MOST_WAITS * self.longest_wait)
+        if self.credit == MOST_WAITS * self.longest_wait:
+            self.pause = 0
+        if self.credit <= 0 or now - self.since > TRIAL_SECONDS:
+            self.credit, self.since, self.next_trial_at = 0, now, now + self.pause
+            self.pause = min(2 * self.pause + SAMPLE_SECONDS, LONGEST_PAUSE_SECONDS)
+
+    def time_out(self):
+        self.earn(-self.longest_wait, self.loop.time())
+        self.release()
+
+    cdef release(self):
+        while self.held:
+            if not (call := <ServedCall>self.held.pop(0)).done():
+                call.begin(True)
+        if self.timer is not None:
+            self.timer.cancel()
+        self.timer, self.expected = None, self.writes
 
 
 cdef class Dispatcher:
@@ -227,9 +312,12 @@ cdef class Dispatcher:
     cdef public bint gone, owes_cluster, _taking, _reading, _loading_users
     cdef dict handlers
     cdef object buffer
+    cdef GroupCommit group_commit
+    cdef bint may_hold                  # whether its writes of this step may wait for others. No other user is active then
 
     def __init__(self, server, dict handlers):
         self.server, self.handlers, self.buffer, self._todo = server, handlers, server.buffer, deque()
+        self.group_commit = server.group_commit
 
     def get_buffer(self, sizehint):
         unauthenticated = self.account.unauthenticated
@@ -266,6 +354,7 @@ cdef class Dispatcher:
         # 1. Ask for a time slice. A user that has the node to itself needs none. `most` is 0 if the connection must wait.
         cdef bint paced = (self.server.budgets.sole_user is not account.share or account.step_is_heavy) and not unauthenticated
         cdef Py_ssize_t most = account.begin_step(MOST_CALLS_AT_ONCE) if paced else MOST_CALLS_AT_ONCE
+        self.may_hold = not paced and self.outbox.is_on_one_thread
 
         # 2. Parse the commands that have arrived.
         cdef list arrived = []
@@ -338,15 +427,13 @@ cdef class Dispatcher:
             call.header = RequestHeader.__new__(RequestHeader)
             call.header.read(args[HEADER])
             if right == WRITE:
-                self.note_write(call, share)
-            if (args[GROUP] or call.header.group_id) and right != EVERYBODY:    # only a user may learn which groups exist
-                self._run_in_named_group(call, args)
+                self.begin_write(call, share)
             else:
-                call.start(self.server.runtime.first, call, call.header.timeout)
+                call.begin(right != EVERYBODY)      # only a user may learn which groups exist
         except Exception as error:
             call.set_exception(error)
 
-    cdef note_write(self, ServedCall call, share):
+    cdef begin_write(self, ServedCall call, share):
         if call.header.extension:
             if not (attempts := <dict?>self.signs.attempts):
                 self.signs.start()
@@ -359,6 +446,11 @@ cdef class Dispatcher:
         burst[name[:300] if name else name] = has_ended
         if len(burst) >= BURST_GROUPS:
             self.server.end_burst(share)
+        if self.may_hold and call.header.extension >= 1 and call.cost <= UNCHARGED_BYTES:
+            return self.group_commit.add(call, call.advanced_at)
+        if self.group_commit.held:      # writes begin in the order of their arrival
+            self.group_commit.release()
+        call.begin(True)
 
     def _send_life_sign(self, number):
         if not self.gone and (number != b"0" or self.outbox.held < REPLY_BYTES):

@@ -46,7 +46,7 @@ from paxos.remote.rpc.cluster_identity import Identity
 from paxos.remote.rpc.replies import MAX_VALUE_BYTES, encode, with_frames
 from paxos.remote.rpc.rights import ANY_USER, CHANGE, EVERYBODY, FOR_PROGRAMS, READ, WRITE
 from paxos.remote.rpc.rpcs import RPCS, Scope
-from paxos.remote.server._dispatch import FEW_BYTES, Dispatcher, ReplyOutbox, ServedCall, size_of_call
+from paxos.remote.server._dispatch import FEW_BYTES, Dispatcher, GroupCommit, ReplyOutbox, ServedCall, size_of_call
 from paxos.remote.server.access import Gate
 from paxos.remote.server.backups import BackupSender
 from paxos.remote.server.budgets import Share
@@ -92,6 +92,7 @@ class Server(PortClients["_Connection"]):
         """Begins to accept clients."""
         self.loop = asyncio.get_running_loop()
         self._now = self.loop.time  # the loop may be simulated
+        self.group_commit = GroupCommit(self.loop)
         for endpoint in self._endpoints:
             self.listen(endpoint.socket, endpoint.gate, partial(self.new_connection, endpoint.gate))
         if SHARES_ROWS.get() and self.here and network_name() and self.runtime.cluster.versions.classes.checksums():
