@@ -613,7 +613,8 @@ _FIXED: Final[dict[bytes, tuple[Callable[..., Record], Callable[[bytes], tuple[A
     cls.PREFIX: (cls, struct.Struct(cls.LAYOUT.format.replace("4s", "4x", 1)).unpack_from, cls.LAYOUT.size)
     for cls in (Stamp, KeyedCalls, Calls, ValuePart, JoinParts, AbandonKey, GiveBack)
 }
-_PACKED: Final[dict[bytes, Callable[[memoryview], Record]]] = {
+_VIEW_BYTES: Final = 4096  # a copy of fewer bytes is cheaper than a view
+_PACKED: Final[dict[bytes, Callable[[bytes | memoryview], Record]]] = {
     WriteSet.PREFIX: msgspec.msgpack.Decoder(WriteSet).decode,
     SchemaStep.PREFIX: msgspec.msgpack.Decoder(SchemaStep).decode,
 }
@@ -635,7 +636,7 @@ def decode(data: bytes) -> Record | None:
         return cls(*unpack(data), rest)
     if prefix in _PACKED:
         try:
-            return _PACKED[prefix](memoryview(data)[4:])
+            return _PACKED[prefix](data[4:] if len(data) < _VIEW_BYTES else memoryview(data)[4:])
         except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
             return None
     if prefix == RARE:

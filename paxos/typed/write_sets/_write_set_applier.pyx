@@ -26,6 +26,7 @@ VOID = RequestEnd(UNKNOWN_CODE)
 # The answer to requests that the leader has given back.
 NOT_RUN = RequestEnd(NOT_AVAILABLE_CODE)
 cdef bytes RECEIPT = r.RECEIPT
+cdef object decode = r.decode, WriteSet = r.WriteSet, KeyedCalls = r.KeyedCalls, NO_ANSWERS = iter(())
 
 
 cdef class WriteSetApplier(CallAccounting):
@@ -74,12 +75,12 @@ cdef class WriteSetApplier(CallAccounting):
         """Applies records, each followed by its receipts. The result of a receipt is the answer to its request."""
         cdef list results = []
         cdef bytes value
-        answers, self.calls = iter(()), 0
+        answers, self.calls = NO_ANSWERS, 0
         for value in values:
             if value.startswith(RECEIPT):
                 results.append(next(answers, VOID))     # also the receipts of a skipped write set end here
             else:
-                result, found = self._apply(instance, r.decode(value))
+                result, found = self._apply(instance, decode(value))
                 results.append(result)
                 answers = iter(found)
         return results
@@ -87,7 +88,7 @@ cdef class WriteSetApplier(CallAccounting):
     @cython.final
     cdef tuple _apply(self, instance, record):
         """Returns the result of a record, and the answers for its receipts."""
-        if type(record) is r.WriteSet:
+        if type(record) is WriteSet:
             is_valid = record.base == self._system.write_set_base
             answers = self._apply_write_set(instance, record) if is_valid else []
             for watcher in self.watchers:
@@ -97,7 +98,7 @@ cdef class WriteSetApplier(CallAccounting):
             return TAKEN if self._system.parts.add(instance, record) else LOST, ()
         if type(record) is r.JoinParts:
             whole = self._system.parts.join(record)
-            return (LOST, ()) if whole is None else self._apply(instance, r.decode(whole))
+            return (LOST, ()) if whole is None else self._apply(instance, decode(whole))
         if type(record) is r.GiveBack:
             return DONE, repeat(NOT_RUN, record.not_run)
         raise ValueError(f"instance {instance} has a write set that cannot be read")
@@ -125,26 +126,27 @@ cdef class WriteSetApplier(CallAccounting):
     cdef _answer(self, request, time):
         cdef CallHead head
         cdef list outcomes = request.outcomes
+        cdef bytes data = request.record
         self.calls += len(outcomes)
         if outcomes and type(outcomes[len(outcomes) - 1]) is int:
             not_run = outcomes.count(AnswerCode.NOT_RUN)
             self.calls -= not_run
-            if not request.record:
+            if not data:
                 prefix = outcomes[:len(outcomes) - not_run]
                 return RequestEnd(results=[*prefix, *[AnswerCode.NOT_RUN] * not_run]) if prefix else NOT_RUN
-        if not request.record:
+        if not data:
             return outcomes[0] if len(outcomes) == 1 else RequestEnd(results=outcomes) if outcomes else DONE
         # The leader does not foresee what its write set lets the tables forget. If that has freed capacity, the caller retries.
         if call_head_read(request.record, &head):
             callers = self._system.callers
-            answer = callers.take_outcomes(request.record, time, outcomes)
-            return NOT_RUN if answer is FULL and callers.refusal(request.record, time, 0) is None else answer
-        record, keys = r.decode(request.record), self._system.agreed.keys
-        if not isinstance(record, (r.KeyedCalls, r.AbandonKey)) or not outcomes:
-            raise ValueError(f"a write set answers the record {request.record[:20]!r}, which is no request")
-        if outcomes[0] == AnswerCode.FULL and outcomes.count(AnswerCode.FULL) == len(outcomes) and keys.keys_left(record.user):
+            answer = callers.take_outcomes(data, time, outcomes)
+            return NOT_RUN if answer is FULL and callers.refusal(data, time, 0) is None else answer
+        record, keys = decode(data), self._system.agreed.keys
+        if not (type(record) is KeyedCalls or type(record) is r.AbandonKey) or not outcomes:
+            raise ValueError(f"a write set answers the record {data[:20]!r}, which is no request")
+        if type(outcomes[0]) is int and outcomes.count(AnswerCode.FULL) == len(outcomes) and keys.keys_left(record.user):
             return NOT_RUN
-        if isinstance(record, r.KeyedCalls):
+        if type(record) is KeyedCalls:
             return keys.take_outcomes(record, time, outcomes)
         return keys.take_abandoned(record, time, outcomes[0])
 

@@ -29,17 +29,18 @@ SLICE_NS = 50_000_000
 # The leader runs no calls while its pending write sets have more bytes. Short calls may change many rows.
 cdef Py_ssize_t PENDING_BYTES = 16 << 20
 # A follower asks for a write set if it has missed more than this many ns since the last one. A usual failover takes less.
-MISSED_NS = 2 * 10**9
+cdef int64_t _MISSED_NS = 2_000_000_000
+MISSED_NS = _MISSED_NS
 
 
 cdef class WriteSetLoop(QueuedWork):
     """See the stub _write_set_loop.pyi."""
 
     cdef readonly object inbox, eligibility, _engine, _applier
-    cdef public object _sender, _since, _restores
+    cdef public object _sender, _restores
     cdef public Branch _branch
     cdef readonly dict _work
-    cdef public int64_t slice_ns
+    cdef public int64_t slice_ns, _since
     cdef readonly RunQueue _run_queue
     cdef readonly tuple _urgent
     cdef object _now, _ids, _state
@@ -186,7 +187,8 @@ cdef class WriteSetLoop(QueuedWork):
 
     def _note_applied(self, instance, write_set, bint is_valid):
         cdef Branch branch = self._branch
-        if (work := write_set.work.get(self._sender.node_id)) is not None:
+        cdef int64_t before
+        if (work := (<dict>write_set.work).get(self._sender.node_id)) is not None:
             self._sender.proposals.note_work(*work)
         if write_set.seen is not None:
             self.eligibility.update()
@@ -200,7 +202,7 @@ cdef class WriteSetLoop(QueuedWork):
         else:
             before = self._since
             self._since = self._now()
-            if self._since - before > MISSED_NS:        # this node may have been held up, or the calls were long
+            if self._since - before > _MISSED_NS:       # this node may have been held up, or the calls were long
                 self._since = max(before, self._since - sum([ns for _, ns in write_set.work.values()]))
                 self.check_time(defers_reads=True)
 
