@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
-from statistics import mean, quantiles
+from statistics import mean
 from typing import Any
 
 import pytest
@@ -68,7 +68,8 @@ async def test_the_others_soon_go_on_without_a_caller_that_stays_away(world: Sim
     leaving = asyncio.create_task(closed_loop(world, [first], 0.1, PATIENT))
     latencies = await closed_loop(world, others, 0.3, PATIENT)
     await leaving
-    assert quantiles(latencies, n=10)[-1] < 0.008 < max(latencies) < 0.018
+    assert 0 < sum(each > 0.008 for each in latencies) <= 2 * len(others), "they wait in vain at most twice"
+    assert max(latencies) < 0.018
 
 
 @simulate(Till, **QUIET)
@@ -97,7 +98,7 @@ async def test_callers_that_wait_for_nobody_keep_their_latency(world: SimCluster
 @pytest.mark.slow
 @simulate(Till, **QUIET)
 async def test_callers_of_uneven_speed_keep_their_throughput(world: SimCluster) -> None:
-    """If all waited for the slowest of each round, they would lose a third."""
+    """If all waited for the slowest of each round, they would lose a sixth."""
     clients = await clients_of_leader(world, 12, SLOW_DISK_NS)
     unheld, held = [
         await closed_loop(world, clients, 1.5, timeout, lambda: world.random.uniform(0, 0.006))
