@@ -133,31 +133,27 @@ cdef void _listen(Host *h, void *readable) noexcept nogil:
     busy_wake(h, seat.group)
 
 
-cdef void _answer_tickets(Sharing *s) noexcept nogil:
-    cdef Seat *seat
-    cdef uint64_t at = s.answered % MOST_ROUNDS
-    # The marks of an instance are complete only when it is chosen here. An accepted value may not be the chosen one.
-    while s.answered < s.confirmed and s.indexes[at] <= s.board.chosen:
-        seat = s.seats
-        while seat != NULL:
-            if seat.tickets[at]:
-                _tell(seat, seat.tickets[at], s.indexes[at])
-                seat.tickets[at] = 0
-            seat = seat.next
-        s.answered += 1
-        at = s.answered % MOST_ROUNDS
-
-
-cdef void _refuse_tickets(Sharing *s) noexcept nogil:
-    """A node without a leader may be cut off, so the workers should ask another one."""
+cdef void _answer_question(Sharing *s, uint64_t at, int64_t index) noexcept nogil:
     cdef Seat *seat = s.seats
-    cdef int at
     while seat != NULL:
-        for at in range(MOST_ROUNDS):
-            if seat.tickets[at]:
-                _tell(seat, seat.tickets[at], -1)
-                seat.tickets[at] = 0
+        if seat.tickets[at]:
+            _tell(seat, seat.tickets[at], index)
+            seat.tickets[at] = 0
         seat = seat.next
+
+
+cdef void _answer_tickets(Sharing *s) noexcept nogil:
+    # The marks of an instance are complete only when it is chosen here. An accepted value may not be the chosen one.
+    while s.answered < s.confirmed and s.indexes[s.answered % MOST_ROUNDS] <= s.board.chosen:
+        _answer_question(s, s.answered % MOST_ROUNDS, s.indexes[s.answered % MOST_ROUNDS])
+        s.answered += 1
+
+
+cdef void _refuse_tickets(const HostedGroup *g) noexcept nogil:
+    """A node without a leader may be cut off, so the workers should ask another one."""
+    cdef uint64_t at
+    for at in range(0 if g.replica.leader else MOST_ROUNDS):
+        _answer_question(_sharing(g), at, -1)
 
 
 cdef void _answer_needs(Sharing *s) noexcept nogil:
@@ -194,8 +190,7 @@ cdef void _step(HostedGroup *g, const Outbox *out) noexcept nogil:
                 s.confirmed += 1
     store(&s.board.chosen, g.replica.chosen)
     _answer_tickets(s)
-    if not g.replica.leader:
-        _refuse_tickets(s)
+    _refuse_tickets(g)
 
 
 cdef void _lease(HostedGroup *g, uint64_t need, int64_t until) noexcept nogil:
@@ -216,8 +211,7 @@ cdef void _pump(Host *h, HostedGroup *g) noexcept nogil:
     store(&s.board.wall_offset, h.peer_clocks[<int>NO_ROW].offset)
     store(&s.board.wall_at, h.now)
     _answer_needs(s)
-    if not g.replica.leader:
-        _refuse_tickets(s)
+    _refuse_tickets(g)
     if s.has_tickets and s.asked - s.answered < MOST_ROUNDS - 1 and (
             s.confirmed == s.asked or max(slack(g.replica, remote_leader(g.replica)), slack_of_voters(g.replica)) > FAR_NS):
         g.own_token = s.tokens[s.asked % MOST_ROUNDS] = next_read_token(h)

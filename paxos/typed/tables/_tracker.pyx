@@ -1,17 +1,14 @@
 # cython: language_level=3
 """Records what a query reads, and compares it with the marks of later instances (rule 95). See the stub _tracker.pyi."""
-import os
-
 cimport cython
-from libc.errno cimport errno
 from libc.stdint cimport int64_t, uint8_t, uint32_t
 from libc.stdlib cimport free, realloc
 from libc.string cimport memcmp, memcpy, memset
 from posix.fcntl cimport F_GETLK, F_UNLCK, F_WRLCK, fcntl, flock
-from posix.mman cimport MAP_FAILED, MAP_SHARED, PROT_READ, mmap, munmap
 from posix.unistd cimport close
 from paxos.native._syscalls cimport boottime
 from paxos.native.engine._board cimport ALL, PREFIX_BYTES, RING_MARKS, Board, Mark, cut_key, fence, hash_of, load
+from paxos.typed.tables._arena cimport SharedMemory
 
 from paxos.syscalls import clock_name
 
@@ -117,23 +114,19 @@ cdef class Tracker:
 cdef class BoardView:
     """See the stub _tracker.pyi."""
 
+    cdef SharedMemory memory        # a forked child lacks it
     cdef Board *board
     cdef int descriptor
     cdef object clock
     cdef bint has_same_clock
 
     def __cinit__(self, int descriptor, clock=None):
-        cdef void *board = mmap(NULL, sizeof(Board), PROT_READ, MAP_SHARED, descriptor, 0)
-        cdef int code = errno
         self.descriptor, self.clock = descriptor, clock
-        if board == MAP_FAILED:
-            raise OSError(code, f"the board of a group cannot be mapped: {os.strerror(code)}")
-        self.board = <Board *>board
+        self.memory = SharedMemory(descriptor, sizeof(Board), False)
+        self.board = <Board *>self.memory.start
         self.has_same_clock = b"" != clock_name() == <bytes>self.board.clock
 
     def __dealloc__(self):
-        if self.board != NULL:
-            munmap(self.board, sizeof(Board))
         close(self.descriptor)
 
     cdef int64_t now(self) except? -1:
@@ -141,14 +134,14 @@ cdef class BoardView:
 
     @property
     def chosen(self):
-        return load(&self.board.chosen)
+        return 0 if self.memory.is_forked() else load(&self.board.chosen)
 
     def leased(self):
         cdef int64_t turn, need, until
         cdef flock lock
         memset(&lock, 0, sizeof(lock))
         lock.l_type, lock.l_len = F_WRLCK, 1
-        for _ in range(LEASE_ATTEMPTS if self.has_same_clock else 0):
+        for _ in range(LEASE_ATTEMPTS if self.has_same_clock and not self.memory.is_forked() else 0):
             turn = load(&self.board.lease_turn)
             need, until = load(&self.board.lease_need), load(&self.board.lease_until)
             if turn % 2 == 0 and turn == load(&self.board.lease_turn):
@@ -158,14 +151,16 @@ cdef class BoardView:
         return -1
 
     def clocks(self):
+        if not self.has_same_clock or self.memory.is_forked():
+            return None
         cdef int64_t now = self.now(), offset = load(&self.board.wall_offset)
-        return (now, offset and now + offset) if self.has_same_clock and now - load(&self.board.wall_at) < WALL_NS else None
+        return (now, offset and now + offset) if now - load(&self.board.wall_at) < WALL_NS else None
 
     def allows(self, Tracker tracker not None, int64_t applied, int64_t need, bint is_leased):
         cdef const Mark *mark
         if applied >= need:
             return True
-        if need > load(&self.board.chosen) and not is_leased:       # the chosen value of an instance may still arrive
+        if self.memory.is_forked() or (need > load(&self.board.chosen) and not is_leased):      # a chosen value may still arrive
             return False
         if not tracker.records or tracker.reads_context or applied < load(&self.board.known_from):
             return False

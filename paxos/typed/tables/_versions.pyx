@@ -10,11 +10,11 @@ is still the newest. The node first replaces the version, and then reads the pag
 """
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
+from cpython.time cimport monotonic_ns
 from libc.errno cimport EAGAIN, errno
 from libc.string cimport memcpy
 from paxos.typed.tables._arena cimport Arena, Era
 from paxos.typed.tables._rows cimport TreeNode
-from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
 
 import os
 
@@ -220,10 +220,8 @@ cdef class RowSeat:
 
     cdef bint hears_node(self) noexcept:
         """A node that is dead or frozen cannot withdraw its version. Only this process's clock is used."""
-        cdef timespec time
         cdef char byte
-        clock_gettime(CLOCK_MONOTONIC, &time)
-        cdef int64_t now = time.tv_sec * <int64_t>1_000_000_000 + time.tv_nsec
+        cdef int64_t now = monotonic_ns()
         if now - self.checked_at >= CHECK_NS:
             self.checked_at = now
             self.has_ended = recv(self.fd, &byte, 1, MSG_DONTWAIT) >= 0 or errno != EAGAIN
