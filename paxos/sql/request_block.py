@@ -3,7 +3,7 @@
 import contextlib
 from collections.abc import Iterator
 
-from paxos.api.request import new_block
+from paxos.api._request import RequestBlock
 from paxos.group.tasks._pending import BLOCK
 from paxos.sql.session import Location
 
@@ -18,7 +18,7 @@ def request() -> Iterator[None]:
     It has the rules of :func:`paxos.request`, but it affects no other reads. The block sees all commits that returned before it
     began, and its own commits. It may miss what others have committed in the last 100 ms.
     """
-    with new_block(for_all=False):
+    with RequestBlock(for_all=False):
         yield
 
 

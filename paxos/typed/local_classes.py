@@ -4,7 +4,6 @@ The node describes a group, and the client looks for the same classes among thos
 """
 
 import decimal
-import math
 import os
 import sys
 from collections.abc import Mapping
@@ -18,7 +17,6 @@ from paxos.logger import NODE_ID
 from paxos.machine.build import hash_of_sources, of_user
 from paxos.machine.calls import calls_of
 from paxos.machine.choice import Choice
-from paxos.machine.context import Context, attach
 from paxos.machine.statemachine import StateMachine
 from paxos.node.release import __version__
 from paxos.typed._call_context import CallContexts
@@ -30,11 +28,6 @@ from paxos.typed.local_modules import modules_of_node
 from paxos.typed.releases.schema import Schema
 from paxos.typed.replicated import Replicated
 from paxos.typed.table_calls import add_table_calls
-from paxos.typed.tables._journal import ATTRIBUTES
-from paxos.typed.tables._tracker import Tracker
-from paxos.typed.tables._versions import RowSeat
-from paxos.typed.tables.loading import show
-from paxos.typed.tables.tracking import track
 
 
 @cached
@@ -102,39 +95,6 @@ class GroupDescription(msgspec.Struct, frozen=True):
             part: [getattr(decimal, name) for name in self.decimals[part]] for part in ("traps", "flags")
         }
         return CallContexts(decimal.Context(**self.decimals | signals), self.node_id)
-
-
-class LocalMachine:
-    """An object of a user's class in a client. It shows the state machine ``id_`` in the versions that one seat pins."""
-
-    def __init__(
-        self, cls: type[Replicated], id_: int, contexts: CallContexts, context: Context, tracker: Tracker
-    ) -> None:
-        self.root, self._id, self._tracker = object.__new__(cls), id_, tracker  # its __init__ does not run
-        attach(self.root, context)
-        books = bookkeeping_of(self.root)
-        books.transaction.has_node, books.transaction.contexts, books.answerer.is_at_caller = True, contexts, True
-        self.answer, self.limit = books.answerer.answer, books.transaction.limit
-        self.local_queries, self.time_limit = local_queries(cls), cls.time_limit or math.inf
-        #: The object shows the layout with this number, and the attributes with this checksum.
-        self.layout_changes = self.checksum = -1
-
-    def follow(self, seat: RowSeat) -> None:
-        """Shows the layout and the attributes of the pinned version. The rows follow by themselves."""
-        self.checksum = -1
-        if self.layout_changes != seat.layout_changes:
-            sections = seat.sections[self._id]
-            self._shown, self._assigned = show(self.root, seat.states[self._id]), dict[bytes, bytes | None]()
-            track(self.root, sections, self._tracker)
-            self.attributes, self.layout_changes = sections[ATTRIBUTES], seat.layout_changes
-        assigned, found = dict.fromkeys(self._assigned), self.attributes.after(b"", True)
-        while found is not None:
-            assigned[found[0]], found = found[1], self.attributes.after(found[0], False)
-        for name, data in assigned.items():
-            if data != self._assigned.get(name):
-                self._shown.update(name.decode(), data)
-                self._assigned[name] = data
-        self.checksum = self.attributes.checksum
 
 
 def describe(cluster_token: str, group_id: int, machines: Mapping[int, StateMachine], build: str | None) -> bytes:

@@ -14,7 +14,7 @@ import pytest
 import paxos
 import paxos.sql
 from nodes import DEADLINE
-from paxos.api.request import CONFIRMED_SECONDS
+from paxos.api._request import CONFIRMED_SECONDS
 from paxos.group.tasks._pending import of_write
 from paxos.recipes import Dict, Lock
 from paxos.sql.request_block import end_block_reads, reached
@@ -266,6 +266,16 @@ async def test_a_block_may_end_in_another_context(scene: Scene) -> None:
     assert not await scene.shares()
 
 
+def test_a_block_that_has_ended_cannot_begin_again() -> None:
+    """Its tasks may still run, and would share the confirmations of another request."""
+    block = paxos.request()
+    with block:
+        task = contextvars.copy_context()
+    with pytest.raises(RuntimeError, match="twice"):
+        block.__enter__()
+    assert task.run(reached) is None
+
+
 def test_a_block_never_goes_back_at_a_node_that_lags(monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
         await cluster.execute(Shop.put("tea", 1))
@@ -283,7 +293,7 @@ def test_a_block_never_goes_back_at_a_node_that_lags(monkeypatch: pytest.MonkeyP
             stale, shared = await asyncio.gather(*reads, return_exceptions=True)
         assert (stale, type(shared)) == (1, paxos.NotAvailable)
 
-    monkeypatch.setattr("paxos.api.request.CONFIRMED_SECONDS", 1e6)
+    monkeypatch.setattr("paxos.api._request.CONFIRMED_SECONDS", 1e6)
     with SimCluster(Shop, seed=1) as cluster:
         cluster.run(main())
 
@@ -306,7 +316,7 @@ def test_a_finalizer_may_commit_in_the_middle_of_a_read(during: str, monkeypatch
             garbage.append(during)
             found.append(reached())
 
-    monkeypatch.setattr("paxos.api.request.boottime", lambda: collect("the clock"))
+    monkeypatch.setattr("paxos.api._request.boottime", lambda: collect("the clock"))
     thread = threading.Thread(target=read, daemon=True)
     thread.start()
     thread.join(DEADLINE)

@@ -62,9 +62,9 @@ LOCAL_READS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "ticket-takes-an-earlier-answer",
         "95: the answer to one ticket also confirms the reads that began after it was sent",
-        "remote/client/seat_line.py:_receive",
-        " and self._asked[0][0] <= ticket:",
-        ":",
+        "remote/client/_seat_line.pyx:_receive",
+        "<int64_t>asked > ticket",
+        "False",
         hunt="reads",
     ),
     Mutant(
@@ -127,8 +127,8 @@ LOCAL_READS: Final[tuple[Mutant, ...]] = (
         "local-read-misses-own-write",
         "100: a stale read in a worker misses a write of its client",
         "remote/client/_local_reads.pyx:find_need",
-        "self.run(seen[2], False, False)",
-        "self.run(0, False, False)",
+        "self.run(seen[2], False)",
+        "self.run(0, False)",
         hunt=_WORKER + "test_a_stale_read_shows_what_its_client_has_written",
     ),
     Mutant(
@@ -151,7 +151,7 @@ LOCAL_READS: Final[tuple[Mutant, ...]] = (
         "local-scan-has-no-pin",
         "100: a scan loses its version between two pages",
         "remote/client/_local_reads.pyx:run",
-        "is_good and outcomes and type(self.consistency) is ScanConsistency and not is_pinned",
+        "is_good and outcomes and self.is_scan and not self.is_pinned",
         "False",
         hunt=_WORKER + "test_a_scan_shows_one_version",
     ),

@@ -151,9 +151,9 @@ VFS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "sql-block-never-ends",
         "68: a task uses the read of a block that has ended",
-        "api/request.py:new_block",
-        "block._is_open = False",
-        "pass",
+        "api/_request.pyx:__exit__",
+        "self.outer, None, None",
+        "self.outer, None, self.root",
         hunt=f"{_SAVED}test_a_block_shares_one_read",
     ),
     Mutant(
@@ -167,8 +167,8 @@ VFS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "block-confirms-beside-its-write",
         "68: a read that runs beside a write of its block confirms for later reads",
-        "api/request.py:present",
-        "self._writes and self._forget_done()",
+        "api/_request.pyx:confirmations",
+        "root.is_writing()",
         "False",
         hunt="test api/test_request.py::test_a_read_beside_a_write_confirms_nothing",
     ),

@@ -5,7 +5,6 @@ Only the shared rows are replaced: a version is a copy of the applied state, and
 
 import asyncio
 import os
-import socket
 import tempfile
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -15,7 +14,7 @@ from typing import Any, Final, NamedTuple, cast
 from paxos.group.group_runtime import GroupRuntime
 from paxos.machine.context import Context
 from paxos.native.engine._sharing import BOARD_BYTES, SharedGroup
-from paxos.remote.client.seat_line import NO_INDEX, SeatLine
+from paxos.remote.client._seat_line import NO_INDEX, SeatLine
 from paxos.typed.bookkeeping import applied_state, bookkeeping_of, object_beside
 from paxos.typed.tables._tracker import Tracker
 from paxos.typed.tables.loading import show
@@ -96,14 +95,14 @@ class Sharer:
         self.file.close()
 
 
-class _Line(socket.socket):
+class _Line(SeatLine):
     """A simulated engine polls nothing, so each message wakes it."""
 
     wake: Callable[[], object]
 
-    def send(self, *arguments: Any) -> int:
+    def send(self, ticket: int, need: int) -> None:
         self.wake()
-        return super().send(*arguments)
+        super().send(ticket, need)
 
 
 class _PollingLoop:
@@ -129,9 +128,8 @@ class LocalReader:
     def __init__(self, sharer: Sharer) -> None:
         self._sharer = sharer
         self._loop = cast(Any, _PollingLoop())
-        line = _Line(fileno=sharer.shared.add_seat().detach())
-        line.wake = sharer.shared.wake
-        self.seat = SeatLine(os.dup(sharer.file.fileno()), line, self._loop, sharer.side.engine.now)
+        self.seat = _Line(os.dup(sharer.file.fileno()), sharer.shared.add_seat(), self._loop, sharer.side.engine.now)
+        self.seat.wake = sharer.shared.wake
         self.tracker = Tracker()
         self._facts = VersionFacts(self.tracker, self.seat.board)
 
@@ -139,7 +137,7 @@ class LocalReader:
         self._loop.poll()
 
     async def wait(self, begin: Callable[[Callable[[int], object]], bool]) -> int:
-        """Waits for ``seat.ask`` or ``seat.want``."""
+        """Waits for ``seat.ask``."""
         needs: list[int] = []
         self.poll()
         if not begin(needs.append):
@@ -172,5 +170,5 @@ class LocalReader:
                 return None
             if is_good:
                 return Answer(result, version.applied, need, runs, is_leased)
-            need, is_leased = await self.wait(partial(self.seat.want, need)), False
+            need, is_leased = await self.wait(partial(self.seat.ask, need=need)), False
         return None

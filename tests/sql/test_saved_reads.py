@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-import paxos.api.request
+import paxos.api._request
 import paxos.sql
 from paxos.group.tasks._pending import BLOCK
 from paxos.sql import MayBeCommitted, Unavailable, file, request
@@ -35,7 +35,7 @@ class Calls:
         real, self.made = SqlSession.locate, []
         patch.setattr(SqlSession, "locate", locate)
         patch.setattr(file, "_TRUST_SECONDS", 1e6)
-        patch.setattr(paxos.api.request, "CONFIRMED_SECONDS", 1e6)
+        patch.setattr(paxos.api._request, "CONFIRMED_SECONDS", 1e6)
 
     def of(self, db: sqlite3.Connection, sql: str = "select * from t", *parameters: object) -> list[str]:
         self.made = []

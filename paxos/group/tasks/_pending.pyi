@@ -9,7 +9,7 @@ from paxos.group.tasks._forks import ProcessBound
 from paxos.group.tasks.completion import Completion
 from paxos.native.engine._wakeups import TaskFuture
 
-#: The caller's innermost :class:`paxos.api.request.RequestBlock`, or None. That block may have ended.
+#: The caller's innermost :class:`paxos.api._request.RequestBlock`, or None. That block may have ended.
 BLOCK: Final[ContextVar[Any]]
 #: The consistency of a stale read that shows no older state than its node or client has ever shown. Compare it with ``is``.
 SEEN: Final[str]

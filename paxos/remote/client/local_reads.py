@@ -16,6 +16,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass, field
+from time import sleep
 from typing import Final
 
 import msgspec
@@ -24,22 +25,18 @@ from paxos.errors import AccessDenied, PaxosError
 from paxos.group.tasks.completion import NOBODY
 from paxos.group.tasks.loop_thread import on_daemon_thread
 from paxos.logger import logger
-from paxos.machine.calls import calls_of
-from paxos.remote.client._local_reads import LocalReadPath, ReaderUse
+from paxos.remote.client._local_reads import LocalReader, LocalReadPath
 from paxos.remote.client.admin_calls import ask
 from paxos.remote.client.handles import TargetGroup
 from paxos.remote.client.link import ClientLink
-from paxos.remote.client.seat_line import SeatLine
 from paxos.remote.client.seats import attach, is_near
 from paxos.remote.rpc.rpcs import RPCS
 from paxos.syscalls import has_greenlets
 from paxos.typed._call_limit import CallClock
-from paxos.typed.local_classes import GroupDescription, LocalMachine
+from paxos.typed.local_classes import GroupDescription
 from paxos.typed.local_modules import differing_module
 from paxos.typed.replicated import Replicated
-from paxos.typed.tables._tracker import Tracker
 from paxos.typed.tables._versions import RowSeat
-from paxos.typed.tables.tracking import VersionFacts
 
 #: A group gets another reader after so many reads have found none. The first one makes the node copy the rows.
 BUSY_READS: Final = 16
@@ -53,39 +50,13 @@ _ASK_SECONDS: Final = 30.0  # for a seat, or for a report
 type _Attached = tuple[RowSeat, int, socket.socket, GroupDescription, dict[int, type[Replicated]]]
 
 
-class LocalReader(ReaderUse):
-    """Owns what ``attach`` has returned. It has no ``machines`` if this process lacks the classes of the node."""
-
-    def __init__(self, attached: _Attached, loop: asyncio.AbstractEventLoop | None) -> None:
-        self.seat, board, self.socket, node, classes = attached
-        self.line, self.key_tracker, self.machines = SeatLine(board, self.socket, loop), Tracker(), {}
-        self.facts, self.idle_seconds = VersionFacts(self.key_tracker, self.line.board), 0.0
-        self.description = node
-        for id_, cls in classes.items():
-            machine = LocalMachine(cls, id_, node.contexts(), self.facts.context, self.key_tracker)
-            for name in calls_of(cls).accepted_names:
-                self.machines |= {
-                    (name, each): machine for each in (id_, None if node.chosen.get(name) == id_ else id_)
-                }
-
-    def is_of_use(self) -> bool:
-        return not (self.seat.is_over or self.line.is_closed) and self.idle_seconds < IDLE_SECONDS
-
-    def close(self) -> None:
-        self.seat.close()
-        self.line.close()
-
-
 @dataclass(slots=True, eq=False)
 class MappedGroup:
-    """The readers of one name. They all show the group ``id`` of the cluster ``moves``."""
+    """The readers of one name. They all show one group of one cluster."""
 
     name: str
     #: Replaced, and never changed, because other threads read it.
     readers: list[LocalReader] = field(default_factory=list)
-    id: int = 0
-    moves: int = 0
-    fresh_at: float = -math.inf  # the client has seen all that was chosen before this time
     reason: str = "not_mapped"  # why there is no further reader
     misses: int = 0  # the reads that have found no reader
     retry_at: float = 0.0
@@ -93,12 +64,26 @@ class MappedGroup:
     idle_seconds: float = 0.0
 
 
-def _later(seconds: float, call: Callable[[], object]) -> None:
+class _Timer(threading.Thread):
     """The timer for the time limit. It needs a thread, because the query may block the link's loop."""
-    timer = threading.Timer(seconds, call)
-    timer.name, timer.daemon = "paxos-time-limit", True
-    with suppress(RuntimeError):  # Python is ending
-        timer.start()
+
+    def __init__(self, due: tuple[float, Callable[[], object]]) -> None:
+        super().__init__(name="paxos-time-limit", daemon=True)
+        self.due = [due]
+
+    def run(self) -> None:
+        while self.due:
+            seconds, call = self.due.pop(0)
+            sleep(seconds)
+            call()
+
+
+def _later(seconds: float, call: Callable[[], object]) -> None:
+    if isinstance(thread := threading.current_thread(), _Timer):  # a new thread for each tick would cost many reads
+        thread.due.append((seconds, call))
+    else:
+        with suppress(RuntimeError):  # Python is ending
+            _Timer((seconds, call)).start()
 
 
 def _discard(attaching: Future[_Attached]) -> None:
@@ -114,18 +99,16 @@ class LocalReads(LocalReadPath):
 
     def __init__(self, link: ClientLink, is_blocking: bool) -> None:
         self.link, self.loop, self.clock = link, None if is_blocking else link.loop, CallClock(_later)
+        self.groups, self.counts = {}, {}
         self._dial_at: dict[str, float] = {}  # by address: the earliest time to look for a node there again
 
     def _soon(self, call: Callable[[], object]) -> None:
         with suppress(RuntimeError):  # another thread has closed the loop
             self.link.loop.call_soon_threadsafe(call)
 
-    def new_group(self, name: str) -> MappedGroup:
-        group: MappedGroup = self.groups.setdefault(name, MappedGroup(name))
-        return group
-
-    def without_reader(self, group: MappedGroup) -> str:
+    def without_reader(self, name: str) -> str:
         """Notes a read that has found no free reader, and returns the reason."""
+        group: MappedGroup = self.groups.get(name) or self.groups.setdefault(name, MappedGroup(name))
         group.misses, group.idle_seconds = group.misses + 1, 0
         if group.misses >= BUSY_READS and self.link.loop.time() >= group.retry_at:
             group.retry_at = math.inf
@@ -154,20 +137,18 @@ class LocalReads(LocalReadPath):
             if not is_near(address, offer := await self._offer_at(address)):
                 continue
             try:
-                reader = LocalReader(await self._attached(address, offer, group.name), self.loop)
+                seat, board, line, node, classes = await self._attached(address, offer, group.name)
+                reader = LocalReader(self, seat, board, line, node, classes)
             except (PaxosError, OSError) as error:
                 logger.debug("a client cannot map the rows at %s: %s", address, error)
                 reason = "no_right" if isinstance(error, AccessDenied) else reason
                 continue
-            node = reader.description
-            if not reader.machines or node.cluster_token != identity.cluster_token or group.name not in self.groups:
-                reader.close()
-                reason = reason if reader.machines else "other_build"
+            if not classes or node.cluster_token != identity.cluster_token or group.name not in self.groups:
+                reader.retire()
+                reason = reason if classes else "other_build"
                 continue
-            if (group.id, group.moves) != (node.group_id, identity.moves):
-                self._keep(group, [])
-                group.id, group.moves, group.fresh_at = node.group_id, identity.moves, -math.inf
-            group.readers = [*group.readers, reader]
+            same = [each for each in group.readers if (each.id, each.moves) == (reader.id, reader.moves)]
+            self._keep(group, [*same, reader])
             return "not_mapped"
         return reason
 
@@ -209,10 +190,8 @@ class LocalReads(LocalReadPath):
         """The link also calls this when it ends."""
         link = self.link
         for group in list(self.groups.values()):
-            for each in group.readers:
-                each.idle_seconds, each.is_used = 0 if each.is_used else each.idle_seconds + TICK_SECONDS, False
-            live = [] if link.closed or group.moves != link.cluster_identity.moves else group.readers
-            self._keep(group, [each for each in live if each.is_of_use()])
+            live = [each for each in group.readers if each.moves == link.cluster_identity.moves and not link.closed]
+            self._keep(group, [each for each in live if each.is_of_use(TICK_SECONDS, IDLE_SECONDS)])
             group.idle_seconds += TICK_SECONDS
             if not group.readers and group.idle_seconds >= IDLE_SECONDS:
                 del self.groups[group.name]

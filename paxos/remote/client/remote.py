@@ -161,9 +161,7 @@ class RemoteGroup:
         self._connection = connection
         self._target = target
         self._begin, self._post = connection.begin, connection.post
-
-    def refuse_own_thread(self) -> None:
-        self._connection.refuse_own_thread()
+        self.refuse_own_thread = connection.refuse_own_thread
 
     # -- writes
 
@@ -232,15 +230,14 @@ class RemoteGroup:
         with_cursor: bool,
         at_node: bool = False,
     ) -> None:
+        queries, connection = tuple(queries), self._connection  # the checks would exhaust an iterator
+        if connection.offers and not at_node and queries and type(queries[0]) is Query and (link := connection.link):
+            local = link.local_reads or _start_local_reads(link, connection.is_blocking)
+            if local.read(self, done, queries, single, consistency, max_staleness, timeout, machine, with_cursor):
+                return
         check_consistency(consistency, max_staleness)
         if consistency is SEEN and not self._has_seen():
             consistency = "linearizable"
-        if self._connection.offers and not at_node:
-            queries = tuple(queries)  # the checks would exhaust an iterator
-            if queries and type(queries[0]) is Query and (link := self._connection.link) is not None:
-                local = link.local_reads or _start_local_reads(link, self._connection.is_blocking)
-                if local.read(self, done, queries, single, consistency, max_staleness, timeout, machine, with_cursor):
-                    return
         staleness = "" if max_staleness is None else float(max_staleness)
         args: tuple[Any, ...]
         if single and not with_cursor:  # the two fast paths
@@ -255,7 +252,6 @@ class RemoteGroup:
                 args = _machine(machine), "", consistency, staleness, _SINGLE_FORMAT, query
                 self._begin(Call(done, self._target, "READ", timeout, args, Kind.QUERY, way=read_way(consistency)))
                 return
-        queries = tuple(queries)  # the checks would exhaust an iterator
         data = _checked_size([_query_bytes(query) for query in queries])
         forms = [query.method.result if isinstance(query, Query) else None for query in queries]
 

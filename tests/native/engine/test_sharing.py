@@ -7,6 +7,7 @@ import struct
 import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
@@ -19,16 +20,17 @@ from nodes import Cluster, book, story, until
 from paxos.native.engine import _sharing
 from paxos.native.engine._sharing import BOARD_BYTES, SharedGroup
 from paxos.recipes import Counter
-from paxos.remote.client import seat_line
-from paxos.remote.client.seat_line import NO_INDEX, SeatLine
-from paxos.typed.tables._tracker import BoardView
+from paxos.remote.client import _seat_line
+from paxos.remote.client._seat_line import HOLD_SECONDS, NO_INDEX, SeatLine
+from paxos.typed.tables._tracker import BoardView, Tracker
+from sql_site import in_child
 
 LONG_SECONDS = 60
 
 
 @pytest.fixture(autouse=True)
 def patient_seats(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(seat_line, "WAIT_SECONDS", LONG_SECONDS)
+    monkeypatch.setattr(_seat_line, "WAIT_SECONDS", LONG_SECONDS)
 
 
 class Shared(NamedTuple):
@@ -100,14 +102,46 @@ async def test_a_seat_waits_for_a_version(tmp_path: Path) -> None:
             shared.group.published(0)
             woken: list[int] = []
             last = await asked(seat)
-            assert seat.want(last, woken.append)
-            assert seat.want(last - 1, woken.append)
+            assert seat.ask(woken.append, last)
+            assert seat.ask(woken.append, last - 1)
             await asked(seat)  # so the engine has read both
             assert woken == []
             shared.group.published(last - 1)
             assert await until(lambda: woken, "the first read goes on") == [last - 1]
             shared.group.published(None)
             await until(lambda: woken == [last - 1, last], "the second read finds that there is no version")
+
+
+@story
+async def test_slow_reads_that_get_one_answer_let_the_loop_run_between_them(tmp_path: Path) -> None:
+    steps, loop = list[str](), asyncio.get_running_loop()
+
+    def slow_read(need: int) -> None:
+        loop.call_soon(steps.append, "turn")
+        time.sleep(2 * HOLD_SECONDS)
+        steps.append("read")
+
+    async with Cluster(tmp_path, Counter, 1) as cluster, sharing(cluster.nodes[1]) as shared:
+        with shared.seat(loop) as seat:
+            shared.group.published(0)
+            need = await asked(seat)
+            assert all(seat.ask(slow_read, need) for _ in range(3))
+            shared.group.published(need)
+            await until(lambda: len(steps) == 6, "all reads have run")
+    assert steps == ["read", "turn"] * 3
+
+
+@story
+async def test_a_board_allows_nothing_in_a_forked_child(tmp_path: Path) -> None:
+    def child() -> None:
+        assert (board.chosen, board.leased(), board.clocks()) == (0, -1, None)
+        assert not board.allows(Tracker(), 0, 1, True)
+
+    async with Cluster(tmp_path, Counter, 1) as cluster, sharing(cluster.nodes[1]) as shared:
+        with shared.seat() as seat:
+            board = seat.board
+            in_child(child)
+            assert 0 < seat.confirm(LONG_SECONDS) <= board.chosen
 
 
 @story

@@ -190,6 +190,12 @@ def test_exceptions_and_surroundings_are_those_of_the_node(scene: Scene) -> None
         without_node(scene.group, compare)
 
 
+@pytest.mark.parametrize("options", [{"consistency": "leased"}, {"max_staleness": 1}])
+def test_wrong_options_are_refused_as_at_the_node(scene: Scene, options: dict[str, Any]) -> None:
+    with pytest.raises(paxos.ConfigError):
+        is_local(scene.group, **options)
+
+
 def test_tables_and_recipes_are_local_in_each_group(scene: Scene) -> None:
     Dict.on(scene.other).set("key", "value")
 
@@ -282,7 +288,7 @@ def test_only_a_stale_read_or_a_confirmed_block_needs_no_other_node(
         with scene.frozen(*{1, 2, 3} - {scene.own}), pytest.raises(paxos.NotAvailable):
             await group.read(Words.process(), timeout=0.2)
 
-    monkeypatch.setattr("paxos.api.request.CONFIRMED_SECONDS", 1e6)
+    monkeypatch.setattr("paxos.api._request.CONFIRMED_SECONDS", 1e6)
     scene.run(story)
     with paxos.request():
         mapped(scene.group)
@@ -348,6 +354,7 @@ def test_a_loop_of_local_reads_lets_other_tasks_run(scene: Scene) -> None:
 
 def test_a_forked_child_and_each_thread_get_their_own_seat(scene: Scene) -> None:
     def child() -> None:
+        assert "memfd:paxos" not in Path("/proc/self/maps").read_text()
         assert mapped(scene.group).read(Words.rank("a")) == 1
 
     def read() -> bool:

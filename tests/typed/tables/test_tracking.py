@@ -11,7 +11,7 @@ import pytest
 from paxos import Table, Tuning, command, query
 from paxos.api.group import Group
 from paxos.group.group_runtime import GroupRuntime
-from paxos.remote.client.seat_line import NO_INDEX, WAIT_SECONDS
+from paxos.remote.client._seat_line import NO_INDEX, WAIT_SECONDS
 from paxos.testing import Link, SimCluster
 from simulation.local_reader import LocalReader, Sharer
 from simulation.local_reads import Item, Store
