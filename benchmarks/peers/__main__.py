@@ -18,7 +18,7 @@ from paxos.config import Options
 
 from . import plots, sharing, tables
 from .features.catalog import COMMAND_LINE, FEATURES, INTERFACES, ROWS, SIZE_FACTOR
-from .features.rounds import FeatureRun
+from .features.rounds import FEATURE_WINDOWS, FeatureRun
 from .links import compare
 from .loads import ALONE, LOADS, LONG, MIXES, WAREHOUSES
 from .programs import BUILD, TOP, Missing
@@ -97,8 +97,8 @@ def check_complete(results: Results, loads: Mapping[str, Collection[str]]) -> No
 
 def check_features(run: Results) -> None:
     """A slow feature has fewer windows than the others, so the run must only have asked for enough."""
-    if run.rounds < WINDOWS:
-        raise click.ClickException(f"The documents are unchanged: --publish needs --windows={WINDOWS} or more.")
+    if run.rounds < FEATURE_WINDOWS:
+        raise click.ClickException(f"The documents are unchanged: --publish needs --windows={FEATURE_WINDOWS} or more.")
     for name, feature in FEATURES.items():
         for interface in feature.interfaces:
             if math.isnan(tables.measured(run, interface, f"{name} large", "cpu_us")):
@@ -229,7 +229,8 @@ Examples:
               help="Add another built checkout, as the systems other-asyncio, other-serve-asyncio and so on.")  # fmt: skip
 @click.option("--option", multiple=True, metavar="NAME=VALUE",
               help="Add the library with this option of Node.open, as tuned-asyncio and so on.")  # fmt: skip
-@click.option("--windows", type=click.IntRange(1), default=WINDOWS, show_default=True, help="Windows for each figure.")
+@click.option("--windows", type=click.IntRange(1),
+              help=f"Windows for each figure.  [default: {WINDOWS}, and {FEATURE_WINDOWS} for the features]")  # fmt: skip
 @click.option("--seconds", type=click.FloatRange(0.1), default=1.3, show_default=True,
               help="Length of a window. Those of the features take a twentieth.")  # fmt: skip
 @click.option("--warmup", type=click.FloatRange(0), default=0.3, show_default=True, help="Seconds before a window.")
@@ -251,7 +252,7 @@ def main(
     rows: int,
     shared_rows: bool,
     scale: float,
-    windows: int,
+    windows: int | None,
     seconds: float,
     warmup: float,
     long: float,
@@ -261,6 +262,7 @@ def main(
 
     The exit status is 1 if a system is missing or has failed.
     """
+    windows, feature_windows = windows or WINDOWS, windows or FEATURE_WINDOWS
     try:
         if links:
             run_links(data)
@@ -289,7 +291,7 @@ def main(
                 results = Run(select(**chosen), windows, seconds, warmup, long, data, file).measure()
             if features or everything:
                 names, ways = pick("--features", features, FEATURES), pick("--interfaces", interfaces, ALL_INTERFACES)
-                results.features = FeatureRun(names, ways, rows, windows, seconds, data).measure()
+                results.features = FeatureRun(names, ways, rows, feature_windows, seconds, data).measure()
                 results.save(file)
             if workers or everything:
                 mixes = pick("--workers", workers, MIXES)

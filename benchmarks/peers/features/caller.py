@@ -57,9 +57,11 @@ async def begin(handle: Any, name: str, size: int) -> None:
     _running.append(Running(site, await resolved(make(site, *arguments)), feature.is_bulk))
 
 
-async def prepare(_: object) -> None:
+async def prepare(_: object) -> bool:
+    """Returns whether the feature has anything to prepare."""
     if (call := _running[0].work.prepare) is not None:
         await resolved(call())
+    return call is not None
 
 
 async def window(_: object, seconds: float) -> int:

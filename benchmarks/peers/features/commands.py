@@ -121,6 +121,7 @@ def load(at: Programs, suffix: str) -> tuple[Run, Run]:
         if suffix == "jsonl" and not exported.exists():
             await at.paxos("export", exported).timed(Meter([]))
         await at.nodes.client.create_group("copy", kind="shop", timeout=LONG_SECONDS)
+        await Meter(at.nodes.pids()).settle()
 
     async def check_and_drop() -> None:
         copy, last = at.nodes.client.group("copy"), at.size - 1

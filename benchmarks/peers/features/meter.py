@@ -44,7 +44,7 @@ class Meter:
         ended = resource.getrusage(resource.RUSAGE_CHILDREN)
         return ended.ru_utime + ended.ru_stime + sum(map(_seconds_of, self._processes))
 
-    async def _settle(self) -> float:
+    async def settle(self) -> float:
         """Waits for the work that outlasts a call, such as that of followers. Returns the processor seconds."""
         after = self._seconds()
         while True:
@@ -53,11 +53,11 @@ class Meter:
             if after - before < REST_SHARE * SETTLE_SECONDS:
                 return after
 
-    async def start(self) -> None:
-        self._began = await self._settle()
+    def start(self) -> None:
         for process in self._processes:
             Path(f"/proc/{process.pid}/clear_refs").write_text("5")  # the peak begins anew
         self._bytes = sum(_peak_bytes(each.pid) for each in self._processes)
+        self._began = self._seconds()
 
     def add(self, pid: int) -> None:
         """Adds a server that has started since ``start``."""
@@ -74,5 +74,5 @@ class Meter:
 
     async def stop(self) -> tuple[float, int]:
         """Returns the processor seconds, and the bytes by which the peaks of the processes exceed their memory at the start."""
-        seconds = await self._settle() - self._began
+        seconds = await self.settle() - self._began
         return seconds, sum(_peak_bytes(each.pid) for each in self._processes) - self._bytes

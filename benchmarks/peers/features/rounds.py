@@ -28,6 +28,8 @@ from .shop import Shop
 
 #: A figure has so many times the length of a window. After that time, it gets no further window.
 WINDOW_FACTOR = 20
+#: There are hundreds of figures, so each has fewer windows than those of other runs.
+FEATURE_WINDOWS = 3
 FAILURES = (BenchFailed, programs.Missing, OSError, paxos.PaxosError)
 
 
@@ -121,8 +123,11 @@ class FeatureRun:
                     await side.ask(caller.end)
 
     def _window(self, side: Side, groups: Sequence[str]) -> Run:
-        seconds = self._results.seconds
-        return Run(lambda _: side.ask(caller.window, seconds=seconds), lambda: side.ask(caller.prepare), groups=groups)
+        async def prepare() -> None:
+            if await side.ask(caller.prepare):
+                await Meter(side.pids()).settle()
+
+        return Run(lambda _: side.ask(caller.window, seconds=self._results.seconds), prepare, groups=groups)
 
     async def _commands(self, nodes: Nodes, interface: str, size: str, chosen: dict[str, int]) -> None:
         self._step = "the filling of the table"
@@ -138,6 +143,7 @@ class FeatureRun:
 
     async def _take_turns(self, name: str, size: str, count: int, runs: dict[str, tuple[Side, Run]]) -> None:
         left = dict.fromkeys(runs, self.seconds)
+        await Meter(pid for side, _ in runs.values() for pid in side.pids()).settle()
         for number in range(self.windows):
             for system, (side, run) in runs.items():
                 if left[system] > 0 and (run.can_repeat or not number):
@@ -150,7 +156,7 @@ async def _measure(side: Side, run: Run, items: int) -> dict[str, float]:
     """Returns the figures of a window. ``items`` are those of a program. A window of calls counts its own."""
     await run.before()
     meter, before = Meter(side.pids()), await side.counters(run.groups)
-    await meter.start()
+    meter.start()
     began = time.monotonic()
     items = await run.timed(meter) or items
     seconds, (used, peak) = time.monotonic() - began, await meter.stop()
