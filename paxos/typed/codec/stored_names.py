@@ -84,7 +84,7 @@ def renames_of(cls: type) -> Mapping[str, str]:
 
 def stored_name(cls: type, name: str) -> str:
     """Returns the stored name of a field, a member, an attribute or a table."""
-    return renames_of(cls).get(name, name)
+    return renames_of(cls).get(name, name) if hasattr(cls, STORED_FIELDS) else name
 
 
 def retired_of(cls: type) -> frozenset[str]:
