@@ -7,7 +7,6 @@ asyncio, and :mod:`paxos.remote.client.direct` with a blocking socket. :mod:`pax
 cimport cython
 from libc.math cimport INFINITY
 from paxos.group.tasks._forks cimport ProcessBound
-from paxos.native.engine._wakeups cimport complete
 from paxos.remote.rpc._packing cimport header_text, packed, packed_list
 
 from collections import deque
@@ -16,7 +15,7 @@ import hiredis
 
 from paxos.errors import AccessDenied, Applied, NotAvailable, OutcomeUnknown, Overloaded, PaxosError, VersionRefused
 from paxos.group.calls.deadlines import not_run_in_time
-from paxos.group.tasks.completion import complete_raised, complete_with, nanoseconds
+from paxos.group.tasks.completion import complete, complete_raised, complete_with, nanoseconds
 from paxos.group.tasks.verdict import Verdict, judged
 from paxos.machine.calls import WITHHELD_MARK
 from paxos.remote.client import failures
