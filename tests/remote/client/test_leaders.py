@@ -421,7 +421,7 @@ def test_subscriptions_leave_together_before_the_write_that_follows_them(count: 
 
 
 @pytest.mark.parametrize("write", ["execute", "propose"])
-@pytest.mark.parametrize("state", ["opens", "pauses", "breaks", "has many new feeds"])
+@pytest.mark.parametrize("state", ["opens", "pauses", "breaks", "starts an earlier feed", "has many new feeds"])
 def test_a_subscription_gets_the_event_of_the_next_write_whatever_its_channel_does(state: str, write: str) -> None:
     async def main(scene: Scene) -> None:
         client = scene.client
@@ -437,6 +437,11 @@ def test_a_subscription_gets_the_event_of_the_next_write_whatever_its_channel_do
         elif state == "breaks":
             await others[0].get(0.1)
             scene.lost_events = 1
+        elif state == "starts an earlier feed":
+            await others[0].get(0.1)
+            scene.slow_events = True
+            others.append(client.events("other/"))
+            await asyncio.sleep(0.75 * FAR_SECONDS)
         else:
             scene.slow_events = True
         events = client.events("bell/")
