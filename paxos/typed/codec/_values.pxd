@@ -10,8 +10,8 @@ cdef class Layout:
     cdef tuple names, setters, defaults, resets, positions, tags, fillers
     cdef dict renames
     cdef Py_ssize_t fields_set, tuple_size
-    # For a pydantic model in a call or a result: the last set of given fields, and the bytes of its items. Most models repeat it.
-    cdef tuple last_fields_set
+    # For a pydantic model in a call or a result: the last sets of given fields, each with the bytes of its items.
+    cdef tuple fields_sets
     cdef bint is_struct, is_value
 
 cdef class Codec:

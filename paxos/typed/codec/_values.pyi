@@ -91,10 +91,10 @@ class Codec:
     def encode_result(self, value: object) -> bytes: ...
     def decode_result(self, data: bytes, start: int = 0) -> Any: ...
     def encode_row(self, row: object) -> bytes: ...
-    def decode_row(self, data: bytes, objects: list[Any] | None = None) -> Any:
+    def decode_row(self, data: bytes, objects: list[Any] | None = None, wanted: frozenset[str] | None = None) -> Any:
         """Appends each object, member and class in the row to ``objects``, except those in hidden fields.
 
-        A repeated part adds None, because it may come from a hidden field.
+        A repeated part adds None, because it may come from a hidden field. The row may lack the fields after the ``wanted`` ones.
         """
 
     def check_default(self, data: bytes) -> None:

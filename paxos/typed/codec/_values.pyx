@@ -35,6 +35,7 @@ from collections import defaultdict, deque
 from decimal import Decimal
 from enum import Enum
 from fractions import Fraction
+from json.encoder import encode_basestring_ascii
 
 import msgspec
 
@@ -71,6 +72,9 @@ cdef enum:
     MOST_KEY_VALUES = 0x400000  # values
     CACHED_LAYOUTS = 1024       # layouts in a codec
     LONGEST_CACHED_BYTES = 0x4000  # bytes of a layout
+    CACHED_SET_COUNT = 8        # sets of the given fields of a pydantic model, in a layout
+    LONGEST_SET_BYTES = 0x800   # of each such set
+    LONGEST_NAMES_BYTES = 0x200  # of each of the 1,024 texts in DIFFERENCES
     KEY_LEVELS = 1000           # of tuples in a key
     OBJECT_LEVELS = 5           # the nesting levels charged for one object in a key, because hashing it needs Python frames
     LARGEST_BYTES = 0x8000000   # of a call, a result or a row. No reply and no write set has room for more
@@ -101,6 +105,8 @@ cdef tuple FROZEN_DICTS = containers.FROZEN_DICTS
 cdef object TOO_LARGE = pow(<object>10, <object>MOST_DIGITS)
 cdef int LEAVES = len(leaves.LEAVES), URL = leaves.URLS[0], MULTI_HOST_URL = leaves.URLS[1]
 cdef str FIELDS_SET = classes.FIELDS_SET
+#: For the JSON in a row: the names in which pydantic's set of fields differs from the written fields.
+cdef Cache DIFFERENCES = Cache()
 cdef object HAS_CLASS = "has a class as a value, which a call cannot carry. Pass a name, or a member of an enum"
 
 
@@ -115,7 +121,7 @@ cdef class Layout:
         self.cls, self.container, self.text, self.names, self.setters = cls, container, text, names, setters
         self.defaults, self.resets, self.adapt = defaults, resets, adapt
         self.positions, self.renames, self.tuple_size = positions, {}, len(classes.tuple_fields(cls))
-        self.fields_set = names.index(FIELDS_SET) if FIELDS_SET in names else -1
+        self.fields_set, self.fields_sets = names.index(FIELDS_SET) if FIELDS_SET in names else -1, ()
         self.is_struct = issubclass(cls, msgspec.Struct)
 
     def renaming(self, dict renames not None):
@@ -132,12 +138,20 @@ cdef class Layout:
         return self
 
 
+cdef int _cache_fields_set(Layout model, object names, const uint8_t *start, const uint8_t *end) except -1:
+    if end - start <= LONGEST_SET_BYTES:
+        model.fields_sets = (frozenset(names), start[:end - start]), *model.fields_sets[:CACHED_SET_COUNT - 1]
+    return 0
+
+
 def set_attribute(target, name, setter, value):
-    _set(target, name, setter, value)
+    _set(target, None, name, setter, value)
 
 
-cdef inline int _set(object target, object name, object setter, object value) except -1:
-    if setter is None:
+cdef inline int _set(object target, dict own, object name, object setter, object value) except -1:
+    if setter is None and own is not None:      # the __dict__ of the target
+        own[name] = value
+    elif setter is None:
         PyObject_GenericSetAttr(target, name, value)        # makes no dict, so the object stays small
     elif setter is True:
         PyObject_GenericGetDict(target, NULL)[name] = value
@@ -245,9 +259,9 @@ cdef class Codec:
         except TooDeep as error:
             return error.data
 
-    def decode_row(self, bytes data not None, list objects=None):
+    def decode_row(self, bytes data not None, list objects=None, frozenset wanted=None):
         cdef Reader reader = new_reader(self, ROW, data, 0)
-        reader.objects = objects
+        reader.objects, reader.wanted = objects, wanted
         return reader.whole()
 
     def check_default(self, bytes data not None):
@@ -277,11 +291,11 @@ cdef inline bint _is_factory(Layout layout, Py_ssize_t index) except -1:
     return layout.container is DEFAULT_DICTS and index >= 0 and layout.names[index] == "default_factory"
 
 
-cdef object _small(object value):
-    """Returns an int, a leaf or a member of an enum. Raises Unstorable if it has a number that makes arithmetic slow."""
+cdef object _small(object value, Py_ssize_t size=0):
+    """Returns an int, a member of an enum or a leaf of `size` bytes. Raises Unstorable if a number in it makes arithmetic slow."""
     cls = type(value)
     if cls is Decimal:
-        if abs(value.adjusted()) >= MOST_DIGITS or (len(str(value)) > MOST_DIGITS and len(value.as_tuple().digits) > MOST_DIGITS):
+        if abs(value.adjusted()) >= MOST_DIGITS or (size > MOST_DIGITS and len(value.as_tuple().digits) > MOST_DIGITS):
             raise Unstorable(value, f"has a Decimal with more than {MOST_DIGITS} digits, or an exponent beyond {MOST_DIGITS - 1}. Round it")
     elif cls is Fraction or cls is range:
         for each in (value.start, value.stop, value.step) if cls is range else value.as_integer_ratio():
@@ -530,7 +544,7 @@ cdef class Writer:
 
     cdef int other(self, object value, bint may_repeat, int depth) except -1:
         cdef ContentAccess access = access_of(value)
-        if self.mode == CALL and (access.leaf >= 0 or access.is_enum):
+        if self.mode == CALL and access.is_enum:
             _small(value)
         if access.leaf >= 0:
             self.put_byte(LEAF)
@@ -539,6 +553,7 @@ cdef class Writer:
             if access.leaf == URL or access.leaf == MULTI_HOST_URL:
                 data = url_prefix(value) + data
             if self.mode == CALL:
+                _small(value, len(data))
                 _check_leaf(len(data))
             return self.put_sized(data)
         if access.is_enum:
@@ -588,9 +603,8 @@ cdef class Writer:
             if count != layout.tuple_size:
                 raise Unstorable(value, "is a named tuple with more or fewer items than fields. Make it with its constructor")
             container, count = None, 0
-        if layout.positions is not None:
+        if layout.fillers:
             parts.extend(layout.fillers)
-            parts[count:] = [parts[count + index] for index in layout.positions]
         if container is not None:
             self.put_number(<uint64_t>count)
             if container.fill is None and container.keys == 2:
@@ -634,45 +648,57 @@ cdef class Writer:
         """Writes the parts of an object in a row. Pydantic's set of fields is stored as a difference from the written fields."""
         cdef Py_ssize_t first = len(parts) - len(layout.names), index, start
         cdef Py_ssize_t owners = 0 if layout.is_value else 2    # if a frozen object is shared, so are its singly referenced parts
-        cdef list written = [] if layout.fields_set >= 0 else None
+        cdef Py_ssize_t unmet = 0       # the names in `given` that no field has had so far
+        cdef PyObject *part
         cdef bytes default
+        cdef bint is_given
+        cdef tuple differing = ()
+        given = parts[first + _position(layout, layout.fields_set)] if layout.fields_set >= 0 else ABSENT
+        if given is not ABSENT:
+            given = given if type(given) is set else set() ^ given
+            unmet = len(<set?>given)
         for index in range(first):
             self.value(PyList_GET_ITEM(parts, index), owners, depth)
         for index in range(len(layout.names)):
-            start, default = self.size, layout.defaults[index]
+            start, default, part = self.size, layout.defaults[index], PyList_GET_ITEM(parts, first + _position(layout, index))
             if default is not None:
                 self.put_all(layout.tags[index])
-            if PyList_GET_ITEM(parts, first + index) == <PyObject *>ABSENT:
+            if part == <PyObject *>ABSENT:
                 self.put_byte(NOTHING)
-                if default == NO_VALUE:
-                    self.size = start
-                continue
-            if index == layout.fields_set:
-                differing = _difference(written, parts[first + index])
+            elif index == layout.fields_set:
+                if unmet:
+                    differing += tuple(given.difference(layout.names[:index]))
                 self.put_byte(BYTES)
-                self.put_sized(json.dumps(_stored_names(layout, differing)).encode() if differing else b"")
+                # These are the bytes of json.dumps(), which would take longer than the whole model.
+                quoted = differing and ", ".join([encode_basestring_ascii(each) for each in _stored_names(layout, differing)])
+                self.put_sized(f"[{quoted}]".encode() if quoted else b"")
             else:
-                self.value(PyList_GET_ITEM(parts, first + index), owners, depth)
+                self.value(part, owners, depth)
             if (default is not None and self.size - start - TAG_BYTES == len(default)
                     and memcmp(self.data + start + TAG_BYTES, <char *>default, len(default)) == 0):
                 self.size = start
-            elif written is not None:
-                _note_field(written, layout.names[index])
+            if given is not ABSENT and index < layout.fields_set:
+                name = layout.names[index]
+                is_given = unmet > 0 and name in <set>given
+                unmet -= is_given
+                if is_given != (self.size > start and part != <PyObject *>ABSENT and _is_field(name)):
+                    differing += (name,)
         return self.put_byte(END)
 
     cdef int fields_set(self, set names, Layout model, int depth) except -1:
         """Writes pydantic's set of given fields like any other set, but with the stored names."""
-        cdef tuple last = model.last_fields_set
+        cdef tuple known
         self.put_byte(OBJECT)
         self.put_layout(self.codec.written(names, NO_NAMES))
-        if depth < MOST_LEVELS and last is not None and names == last[0]:
-            return self.put_all(last[1])
+        for known in model.fields_sets:
+            if depth < MOST_LEVELS and names == known[0]:
+                return self.put_all(known[1])
         cdef Py_ssize_t start = self.size
         stored = sorted({*_stored_names(model, names)})
         self.put_number(<uint64_t>len(stored))
         self.content(stored, len(stored), None, depth)
         if depth < MOST_LEVELS:     # else the items wait in the queue
-            model.last_fields_set = frozenset(names), (<char *>self.data)[start:self.size]
+            _cache_fields_set(model, names, self.data + start, self.data + self.size)
         return 0
 
     cdef int content(self, object content, Py_ssize_t count, Layout layout, int depth) except -1:
@@ -724,24 +750,15 @@ cdef class Writer:
         return 0
 
 
-cdef inline int _note_field(list fields, str name) except -1:
-    if not (name and name[0] == "_" and name.startswith("__pydantic_")):        # the first letter spares most names a call
-        fields.append(name)
-    return 0
+cdef inline Py_ssize_t _position(Layout layout, Py_ssize_t index) except -1:
+    return index if layout.positions is None else layout.positions[index]
 
 
-cdef object _difference(list written, object given):
-    """Returns the names that only one of the two has. A new set would take longer than all the fields of a model."""
-    if type(given) is set and len(<set>given) == len(written):
-        for name in written:
-            if name not in <set>given:
-                break
-        else:
-            return ()
-    return set(written) ^ given
+cdef inline bint _is_field(str name) except -1:
+    return not (name and name[0] == "_" and name.startswith("__pydantic_"))     # the first letter spares most names a call
 
 
-cdef list _stored_names(Layout layout, set names):
+cdef list _stored_names(Layout layout, object names):
     try:
         return sorted([str.__str__(layout.renames.get(each, each)) for each in names])
     except TypeError:
@@ -798,6 +815,7 @@ cdef class Reader:
     cdef const uint8_t *at
     cdef const uint8_t *end
     cdef list objects           # see decode_row() in the stub; or None
+    cdef frozenset wanted       # the same
     cdef Py_ssize_t promised    # the values whose memory is allocated, but that were not read yet
     cdef Py_ssize_t copyable    # the bytes received, minus those that objects have copied
     cdef list shared, layouts
@@ -988,7 +1006,7 @@ cdef class Reader:
         return self.shared[number]
 
     cdef object tagged(self, int tag, Py_ssize_t index, int depth):
-        cdef Py_ssize_t size
+        cdef Py_ssize_t size = 0
         cdef uint64_t number
         cdef double real
         if tag == STR:
@@ -1036,7 +1054,7 @@ cdef class Reader:
             raise Unstorable(None, HAS_CLASS)
         else:
             value = self.listed(self.codec.class_named(self.sized()))
-        return self.made(index, _small(value) if self.mode == CALL else value)
+        return self.made(index, _small(value, size) if self.mode == CALL else value)
 
     cdef object member(self):
         cdef Py_ssize_t size = 0, there = self.end - self.at
@@ -1210,13 +1228,15 @@ cdef class Reader:
             self.fill_or_wait(target, layout.container, self.items(layout.container, count, depth, guide))
         if layout is None:
             return 0
-        if layout.fields_set >= 0 and layout.cls.__dictoffset__:
+        cdef dict own = None
+        if layout.fields_set >= 0 and Py_TYPE(target).tp_dictoffset:
             # Use a plain dict, as pydantic does. The instance dict that Python 3.13 creates reserves space for 30 attributes.
-            PyObject_GenericSetDict(target, dict(PyObject_GenericGetDict(target, NULL).items()), NULL)
+            own = {}
+            PyObject_GenericSetDict(target, own, NULL)
         if self.mode == ROW:
-            self.fields(target, layout, depth)
+            self.fields(target, own, layout, depth)
         else:
-            self.attributes(target, layout, depth, guide)
+            self.attributes(target, own, layout, depth, guide)
         for name in layout.resets:
             PyObject_GenericSetAttr(target, name, None)
         return 0
@@ -1259,15 +1279,15 @@ cdef class Reader:
         self.at += 1
         cdef Layout layout = self.layout()
         cdef const uint8_t *start = self.at
-        cdef tuple last = model.last_fields_set
+        cdef tuple known
         cdef bint may_repeat = layout.cls is set and depth < MOST_LEVELS and self.expected is None
-        if may_repeat and last is not None and self.passes(last[1]):
-            return set(last[0])
+        for known in model.fields_sets:
+            if may_repeat and self.passes(known[1]):
+                return set(known[0])
         value = self.checked_names(self.instance(layout, -1, depth))
         # Other items than texts may still wait. Shared ones depend on the bytes before them.
-        if may_repeat and self.hashed is None and self.shared is None and self.at - start <= LONGEST_CACHED_BYTES:
-            if all([type(each) is str for each in value]):
-                model.last_fields_set = frozenset(value), (<const char *>start)[:self.at - start]
+        if may_repeat and self.hashed is None and self.shared is None and all([type(each) is str for each in value]):
+            _cache_fields_set(model, value, start, self.at)
         return value
 
     cdef bint passes(self, bytes data) noexcept:
@@ -1285,11 +1305,11 @@ cdef class Reader:
                 raise Malformed("the name of a field is not a str")
         return value
 
-    cdef int attributes(self, object target, Layout layout, int depth, tuple guide) except -1:
+    cdef int attributes(self, object target, dict own, Layout layout, int depth, tuple guide) except -1:
         cdef Py_ssize_t index
         if layout.adapt is None:
             for index in range(len(layout.names)):
-                _set(target, layout.names[index], layout.setters[index], self.attribute(layout, index, depth, guide))
+                _set(target, own, layout.names[index], layout.setters[index], self.attribute(layout, index, depth, guide))
             return 0
         cdef dict values = {}
         for index in range(len(layout.names)):
@@ -1313,16 +1333,19 @@ cdef class Reader:
 
     # -- rows
 
-    cdef int fields(self, object target, Layout layout, int depth) except -1:
+    cdef int fields(self, object target, dict own, Layout layout, int depth) except -1:
         """Reads the fields of an object in the order of its form, and sets them in the order of its class."""
-        cdef Py_ssize_t index
-        cdef list written = [] if layout.fields_set >= 0 else None
+        cdef Py_ssize_t index, left = len(self.wanted) if self.wanted is not None and depth == 0 and not self.at_once else 0
+        cdef set written = set() if layout.fields_set >= 0 else None
         cdef list values
         if layout.positions is None:
             for index in range(len(layout.names)):
                 value = self.field(layout, index, depth, written)
                 if value is not ABSENT:
-                    _set(target, layout.names[index], layout.setters[index], value)
+                    _set(target, own, layout.names[index], layout.setters[index], value)
+                if left and layout.names[index] in self.wanted and (left := left - 1) == 0 and self.waiting is None:
+                    self.at = self.end
+                    return 0
         else:
             values = [
                 self.pass_over(layout, index, depth) if layout.setters[index] is False else self.field(layout, index, depth, written)
@@ -1334,7 +1357,7 @@ cdef class Reader:
                         raise Unknown(f"{layout.cls.__name__}.{layout.names[index]} is missing")
                     _set_item(target, layout.setters[index], values[index])
                 elif values[index] is not ABSENT:
-                    _set(target, layout.names[index], layout.setters[index], values[index])
+                    _set(target, own, layout.names[index], layout.setters[index], values[index])
         if self.byte() != END:
             raise Malformed("an object has more fields than its class")
         if layout.adapt is not None:
@@ -1357,7 +1380,7 @@ cdef class Reader:
         self.at += 1
         return True
 
-    cdef inline object field(self, Layout layout, Py_ssize_t index, int depth, list written):
+    cdef inline object field(self, Layout layout, Py_ssize_t index, int depth, set written):
         """Returns the value of a field. If the writer's class lacked it, returns its filler, or ABSENT."""
         if index == layout.fields_set:
             return self.fields_set(layout, index, written)
@@ -1365,19 +1388,27 @@ cdef class Reader:
             if (<const uint8_t *><char *>layout.defaults[index])[0] != NOTHING:
                 return self.default(layout.defaults[index], depth)
         elif not self.has_no_value():
-            if written is not None:
-                _note_field(written, layout.names[index])
+            if index < layout.fields_set and _is_field(layout.names[index]):
+                written.add(layout.names[index])
             return self.value(depth + 1)
         return ABSENT if layout.fillers[index] is None else self.default(layout.fillers[index], depth)
 
-    cdef object fields_set(self, Layout layout, Py_ssize_t index, list written):
+    cdef object fields_set(self, Layout layout, Py_ssize_t index, set written):
         if self.is_omitted(layout, index):
-            return set(written)
+            return written
         if self.has_no_value():
             return ABSENT
         if self.byte() != BYTES:
             raise Malformed("a set of fields is not valid")
-        return set(written) ^ ({layout.renames.get(each, each) for each in json.loads(self.sized())} - {None})
+        cdef Py_ssize_t size = self.length()
+        if (names := DIFFERENCES.get_bytes(self.at, size)) is None:
+            names = tuple(json.loads(text := <bytes>self.at[:size]))
+            if size <= LONGEST_NAMES_BYTES:
+                DIFFERENCES.add(text, names)
+        self.at += size
+        written ^= {layout.renames.get(each, each) for each in <tuple>names}
+        written.discard(None)
+        return written
 
     cdef object pass_over(self, Layout layout, Py_ssize_t index, int depth):
         """Reads a hidden field. It makes the value, because another field may share a part of it."""
