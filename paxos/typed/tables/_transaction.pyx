@@ -9,7 +9,8 @@ From time to time, a long transaction *releases* the rows that its code can no l
 objects. Reference counts decide this, so the code cannot tell.
 
 Rows change in place, so the indexes lag behind them. Each read of an index, each release and the commit first bring the entries
-of the held rows up to date (rule 79).
+of the held rows up to date (rule 79). Of many held rows, a read looks only at the *lagging* ones, which code may have changed
+since the last read: those that it has fetched or assigned, and those whose `__dict__` has told a watcher of a change.
 
 At a leader, each transaction ends by writing its changes to a journal (rule 86).
 
@@ -28,7 +29,7 @@ another release declares. `lacked` has the fields in which the caller's class di
 cimport cython
 from cpython.dict cimport PyDict_Next
 from cpython.list cimport PyList_SetSlice
-from cpython.object cimport PyObject
+from cpython.object cimport Py_TYPE, PyObject
 from cpython.tuple cimport PyTuple_GET_ITEM
 from libc.stdint cimport uint64_t
 from paxos.typed.codec._objects cimport ContentAccess, access_of, int_bytes
@@ -50,7 +51,7 @@ from paxos.typed.codec.classes import describe
 from paxos.typed.codec.errors import Malformed, MissingResource, TooDeep, Unstorable
 from paxos.typed.tables.key_order import order_of
 from paxos.typed.tables.lacked_fields import parts_in, refuse_attribute_reset, refuse_reset
-from paxos.typed.tables.row_codec import comes_back_alike
+from paxos.typed.tables.row_codec import comes_back_alike, has_fields_in_dict
 from paxos.typed.codec.texts import brief, path_text, path_to, with_class
 from paxos.typed.tables._keys import check_zones, encode_bound, has_datetimes
 
@@ -60,6 +61,13 @@ cdef extern from "Python.h":
     Py_ssize_t PyDict_GET_SIZE(object value)
     PyObject *item_at "PyList_GET_ITEM"(PyObject *items, Py_ssize_t at)
     unsigned long PyThread_get_thread_ident()
+    ctypedef enum PyDict_WatchEvent:
+        pass
+    int PyDict_AddWatcher(int (*callback)(PyDict_WatchEvent, PyObject *, PyObject *, PyObject *) except -1) except -1
+    int PyDict_Watch(int watcher, object watched) except -1
+    int PyDict_Unwatch(int watcher, PyObject *watched) except -1
+    PyObject *PyErr_GetRaisedException()
+    void PyErr_SetRaisedException(PyObject *error)
 
 cdef extern from "<string.h>":
     void *memmem(const void *data, size_t size, const void *part, size_t part_size)
@@ -69,6 +77,7 @@ cdef enum:
     ROW_OVERHEAD_BYTES = 512  # of a held row, in addition to its bytes
     CONSTANT_REFERENCES = 64  # an immutable object with more references is a constant, such as a default, and holds no row
     MOST_SCALARS = 16  # a commit takes a slower path if more attributes have changed
+    FEW_ROWS = 16  # each read of an index looks at so many held rows, because watching them would cost more
     LARGE_ROW_BYTES = 100_000  # a slow-call warning names the table of a row this large
     LONGEST_KEY_BYTES = 0x10000  # of a key that a command adds
 
@@ -77,6 +86,9 @@ cdef object MISSING = object()
 cdef bytes PENDING = b""
 
 TRANSACTIONS = {}
+#: The HeldRow of each watched dict, by the address of that dict.
+cdef dict WATCHED = {}
+cdef int WATCHER = PyDict_AddWatcher(_note_change)
 
 
 @cython.final
@@ -90,8 +102,9 @@ cdef class HeldRow:
     cdef bytes key
     cdef object row             # or MISSING
     cdef bytes before, stored   # the row's bytes in the table before it was held, and now
-    cdef bint is_mutable
+    cdef bint is_mutable, is_polled     # no watcher can see the fields of a polled row, so it always lags
     cdef tuple indexed          # the values of the fields, as the indexes have them; None: as in `before`
+    cdef PyObject *watched      # the dict that has the fields, while its next change makes the row lag; or NULL
 
     cdef str location(self, part):
         return self.store.location(self.key) + path_to(part, self.row)
@@ -180,6 +193,33 @@ cdef class HeldRow:
             self.indexed = _move(self.key, moves)
         return 0
 
+    cdef inline int lag(self) except -1:
+        if self.store.lagging is not None:
+            self.store.lagging[self.key] = self
+        return self.unwatch()
+
+    cdef inline int unwatch(self) except -1:
+        if self.watched != NULL:
+            PyDict_Unwatch(WATCHER, self.watched)
+            del WATCHED[<size_t>self.watched]
+            self.watched = NULL
+        return 0
+
+    cdef bint watch(self) except -1:
+        """Returns whether :meth:`lag` will precede the next change of an indexed field. Python reports no change of a slot."""
+        cdef bint is_free = references(<PyObject *>self.row) == 1 and not getweakrefcount(self.row)
+        cdef bint has_dict = Py_TYPE(self.row).tp_dictoffset != 0
+        if not (has_dict or (type(self.row) is dict and not is_free)):
+            return is_free or not self.is_mutable or isinstance(self.row, tuple)
+        own = PyObject_GenericGetDict(self.row, NULL) if has_dict else self.row
+        if is_free and references(<PyObject *>own) == 2:        # nobody has kept vars(row)
+            return True
+        self.is_polled = self.is_polled or (has_dict and not has_fields_in_dict(type(self.row), self.store.fields))
+        if self.is_polled or WATCHED.setdefault(<size_t><PyObject *>own, self) is not self:     # it may be under two keys for now
+            return False
+        self.watched = <PyObject *>own
+        return PyDict_Watch(WATCHER, own) == 0
+
     cdef bint release(self) except -1:
         """Stores and forgets the row, if no code can tell. Returns whether it did."""
         try:
@@ -195,8 +235,18 @@ cdef class HeldRow:
         for watch in self.store.transaction.watches:
             (<CallWatch>watch).remove(self, data)
         del self.store.held[self.key]
+        self.unwatch()
+        if self.store.lagging is not None:
+            self.store.lagging.pop(self.key, None)
         self.note_size()
         return True
+
+
+cdef int _note_change(PyDict_WatchEvent event, PyObject *watched, PyObject *key, PyObject *value) except -1:
+    cdef PyObject *error = PyErr_GetRaisedException()       # a dict may be freed while an exception passes
+    (<HeldRow>WATCHED[<size_t>watched]).lag()
+    PyErr_SetRaisedException(error)
+    return 0
 
 
 cdef str _lost_in_parts(TableTransaction transaction, value, list mutable):
@@ -363,6 +413,7 @@ cdef class RowStore:
     cdef bint used, is_cleared
     cdef list followed          # the TrackedRows of the keepers, once they have been told of changes; or None
     cdef dict held              # by the encoded key
+    cdef dict lagging           # a part of `held`; None: any of them may lag
     cdef Rows original          # the rows as they were at the beginning; None until a changed row is released
     cdef Rows added             # for each key that was added during a loop: the value of `additions` then; or None
     cdef set deleted            # the keys whose rows were deleted, if rows may have hidden values; or None
@@ -494,6 +545,7 @@ cdef class RowStore:
                 held.indexed = self.values_of(row)
         else:
             row, data = held.row, None
+        held.lag()
         if self.codec.hiding and _has_identity(row):
             self.transaction.origins[id(row)] = row, held.origin(), self, key
         for watch in self.transaction.watches:
@@ -530,6 +582,7 @@ cdef class RowStore:
         if self.transaction.origins and held.row is not row and id(row) in self.transaction.origins:
             self.moved[key] = self.transaction.origins[id(row)][1]
             self.transaction.origins[id(row)] = row, self.moved[key], self, key
+        held.lag()
         held.row, held.stored, held.is_mutable = row, data, is_mutable
         if old is None:
             self.additions += 1
@@ -635,9 +688,10 @@ cdef class RowStore:
 
     cdef int end(self) except -1:
         self.used = self.is_cleared = False
-        self.original, self.added, self.deleted = None, None, None
+        self.original, self.added, self.deleted, self.lagging = None, None, None, None
         for held in self.held.values():
             (<HeldRow>held).note_size()
+            (<HeldRow>held).unwatch()
         self.held.clear()
         if self.moved:
             self.moved = {}
@@ -651,7 +705,7 @@ cdef class RowStore:
     cpdef Entries entries(self, spec):
         cdef Entries index
         if self.transaction.is_open():
-            _reindex_rows([*self.held.values()])
+            self.reindex()
         for index in self.indexes:
             if index.spec is spec or (index.fields == spec.fields and index.is_unique == spec.unique):
                 break
@@ -661,6 +715,18 @@ cdef class RowStore:
         if self.rows.tracker is not None and index.moments:
             self.rows.counted()     # each row counts for the zones, and the rules of this machine may sort it elsewhere
         return index
+
+    cdef int reindex(self) except -1:
+        cdef HeldRow held
+        if self.lagging is None and (len(self.held) > FEW_ROWS or self.transaction.least_allowance < 0):
+            self.lagging = self.held.copy()
+        for held in [*(self.held if self.lagging is None else self.lagging).values()]:
+            held.reindex(held.moves())
+            if self.lagging is not None and held.watch():
+                del self.lagging[held.key]
+        if self.lagging is not None:
+            self.lagging = self.lagging.copy()      # a loop over a dict also passes its deleted items
+        return 0
 
     cdef inline list tracked(self):
         return self.indexes if self.followed is None else self.indexes + self.followed
@@ -870,13 +936,6 @@ cdef int _store_rows(list rows) except -1:
                 raise TypeError(f"{other.location(part)} and {held.location(part)} are one {type(part).__name__} object, but "
                                 "rows are stored apart. Store the key of the other row, or a copy from copy.deepcopy()")
         held.write(data)
-        held.reindex(held.moves())
-    return 0
-
-
-cdef int _reindex_rows(list rows) except -1:
-    cdef HeldRow held
-    for held in rows:
         held.reindex(held.moves())
     return 0
 

@@ -34,8 +34,7 @@ class Index[V]:
     A key of the index is a tuple of the fields, followed by the key of the row. ``keys``, ``values`` and ``items`` take the
     ranges of :meth:`Table.keys`. The values are the table's own rows, so a command may change them in place.
 
-    A command sees its own changes. For that, each lookup and each loop begins with a look at the rows that the command holds.
-    A loop does not visit the rows that are added or moved meanwhile. Any thread may read an index.
+    A command sees its own changes. A loop skips the rows that are added or moved meanwhile. Any thread may read an index.
 
     :param table: the name of a table of the same class.
     :param fields: the names of fields of its rows. Each needs a type that a key may have, or the class raises TypeError.
@@ -121,7 +120,7 @@ class IndexView[V](SortedMapping[Any, V]):
         raise KeyError(key)
 
     def __contains__(self, key: object) -> bool:
-        return any(True for _ in self._scan(*self._span(key), False, False, False))
+        return next(self._scan(*self._span(key), False, False, False), True) is None
 
     def _refuse(self, *_: NoReturn) -> NoReturn:
         raise TypeError(f"{self._title} is an index, which follows its table. Change {self._spec.table}")
@@ -136,12 +135,14 @@ class IndexView[V](SortedMapping[Any, V]):
 
     def _span(self, key: Any) -> tuple[bytes, bytes | None]:
         spec = self._spec
-        if not spec.has_bare_keys and not (isinstance(key, tuple) and len(key) == len(spec.fields) + (not spec.unique)):
+        if spec.has_bare_keys:
+            key = (key,)
+        elif not (isinstance(key, tuple) and len(key) == len(spec.fields) + (not spec.unique)):
             raise self._violation(
                 f"{key!r:.100} is no whole key. Only prefix=, start= and stop= take a tuple of its first parts"
             )
         if spec.unique:
-            return (head := self._bound(key, False)), end_of(head)
+            return (head := self._head(key)), end_of(head)
         return (entry := self._head(key[:-1]) + self._store.encoded(key[-1])), entry + b"\0"
 
     def _bound(self, key: Any, is_prefix: bool) -> bytes:
