@@ -28,7 +28,7 @@ class Target:
 CODEC = ("native/protocol/_codec", "native/protocol/_membership")
 CORE = ("native/protocol/*", "_core")
 VALUES = tuple(f"typed/codec/{each}" for each in ("_values", "_leaves", "class_codec", "leaves", "containers"))
-BACKFILLS = "typed/tables/stored*", "typed/tables/backfills", "typed/tables/index_keeper", "typed/tables/key_values"
+BACKFILLS = "typed/tables/stored*", "typed/tables/backfills", "typed/tables/_index_keeper", "typed/tables/key_values"
 ROWS = ("typed/tables/_rows", "typed/tables/_keys", "typed/tables/stored", "typed/tables/row_codec")
 SCHEMA = (
     "typed/tables/view",

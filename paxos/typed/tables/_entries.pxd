@@ -4,6 +4,7 @@ from paxos.typed.tables._rows cimport Rows
 # The stub _entries.pyi explains the classes.
 cdef class TrackedRows:
     cdef readonly Rows rows
+    cdef Py_ssize_t most_swaps
 
     # Of the open transaction:
     cdef list swaps                 # each changed key with its old and its new value, until `original` takes over
@@ -11,7 +12,7 @@ cdef class TrackedRows:
     cdef tuple original_zones
 
     cpdef bytes swap(self, bytes key, bytes value)
-    cpdef int clear(self) except -1
+    cdef int clear(self) except -1
     cpdef int write_to(self, Journal journal, bint is_cleared) except -1
     cdef Rows undone(self, Rows rows)
     cdef int undo(self) except -1
@@ -25,11 +26,11 @@ cdef class Entries(TrackedRows):
     cdef set suspects               # the heads that have had two entries at some time in the open transaction
 
     cpdef bytes head(self, tuple values)
-    cpdef int move(self, bytes key, tuple old, bytes old_head, tuple new, bytes new_head) except -1
+    cdef int move(self, bytes key, tuple old, bytes old_head, tuple new, bytes new_head) except -1
     cdef int remove(self, bytes key, bytes head) except -1
     cdef int count_zones(self, tuple values, int step) except -1
     cpdef list keys_at(self, bytes head)
-    cpdef int check(self, location) except -1
+    cdef int check(self, location) except -1
     cdef int end(self) except -1
 
-cdef bytes row_key(bytes entry, bytes value)
+cpdef bytes row_key(bytes entry, bytes value)

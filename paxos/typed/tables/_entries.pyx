@@ -22,7 +22,7 @@ cdef enum:
     MOST_SWAPS = 1024  # a longer transaction pins the entries instead, and then copies each block that it changes
 
 
-cdef bytes row_key(bytes entry, bytes value):
+cpdef bytes row_key(bytes entry, bytes value):
     cdef Py_ssize_t size = value[0] if len(value) == 1 else int.from_bytes(value, "little")
     return entry[max(len(entry) - size, 0):]
 
@@ -31,16 +31,16 @@ cdef class TrackedRows:
     """See the stub _entries.pyi."""
 
     def __init__(self, Rows rows not None):
-        self.rows, self.original_zones, self.swaps = rows, rows.zones, []
+        self.rows, self.original_zones, self.swaps, self.most_swaps = rows, rows.zones, [], MOST_SWAPS
 
     cpdef bytes swap(self, bytes key, bytes value):
         if self.original is None:
             self.swaps.append((key, self.rows.get(key), value))
-            if len(self.swaps) > MOST_SWAPS:
+            if len(self.swaps) > self.most_swaps:
                 self.original = self.undone(self.rows.copy())
         return self.rows.swap(key, value)
 
-    cpdef int clear(self) except -1:
+    cdef int clear(self) except -1:
         if self.original is None:
             self.original = self.undone(self.rows.copy())
         self.rows.become(Rows())
@@ -91,7 +91,7 @@ cdef class Entries(TrackedRows):
                     return None
         return encode_key(self.key_type, values) if values else None
 
-    cpdef int move(self, bytes key, tuple old, bytes old_head, tuple new, bytes new_head) except -1:
+    cdef int move(self, bytes key, tuple old, bytes old_head, tuple new, bytes new_head) except -1:
         if old_head == new_head:
             return 0
         if old_head is not None:
@@ -108,13 +108,11 @@ cdef class Entries(TrackedRows):
         if self.swap(head + key, None) is not None:
             return 0
         # Other rules for a time zone have made the entry. A leader corrects only the complete indexes; see own_entries.py.
-        found = self.rows.after(b"", True)
-        while found is not None and row_key(found[0], found[1]) != key:
-            found = self.rows.after(found[0], False)
-        if found is None:
-            raise SystemError(f"{self.spec.title} lacks the entry of a row")        # rule 17
-        self.swap(found[0], None)
-        return 0
+        for entry, value in self.rows.changes_since(Rows()):
+            if row_key(entry, value) == key:
+                self.swap(entry, None)
+                return 0
+        raise SystemError(f"{self.spec.title} lacks the entry of a row")        # rule 17
 
     cdef int count_zones(self, tuple values, int step) except -1:
         for at in self.moments:
@@ -132,7 +130,8 @@ cdef class Entries(TrackedRows):
             found = self.rows.after(found[0], False)
         return keys
 
-    cpdef int check(self, location) except -1:
+    cdef int check(self, location) except -1:
+        """Raises DuplicateKey or TypeError if no transaction may end with these entries. `location` names a row by its key."""
         for at in self.moments:
             if self.rows.zones[2 * at] and self.rows.zones[2 * at + 1]:
                 raise TypeError(f"{self.spec.title} cannot sort its rows, because `{self.fields[at]}` would have a time zone in "

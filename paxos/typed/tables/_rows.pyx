@@ -67,9 +67,9 @@ cdef inline bint _parse(Entry *entry, const uint8_t *start, const uint8_t *end) 
     return True
 
 
-cdef inline Py_ssize_t _compare(const Entry *entry, const uint8_t *key, const uint8_t *end) noexcept:
-    cdef Py_ssize_t size = entry.row - entry.key, other = end - key
-    cdef int order = memcmp(entry.key, key, <size_t>min(size, other))
+cdef inline Py_ssize_t _compare(const uint8_t *start, const uint8_t *end, const uint8_t *key, const uint8_t *key_end) noexcept:
+    cdef Py_ssize_t size = end - start, other = key_end - key
+    cdef int order = memcmp(start, key, <size_t>min(size, other))
     return order if order else size - other
 
 
@@ -236,7 +236,7 @@ cdef bint _begins_after(const TreeNode *node, int at, size_t shift, bytes key) n
     for _ in range(node.level):
         child = _child_at(<TreeNode *>child, 0, shift)
     _parse(&first, _first(child), _limit(child))
-    return _compare(&first, _start(key), _end(key)) > 0
+    return _compare(first.key, first.row, _start(key), _end(key)) > 0
 
 
 cdef inline int _child_for(const TreeNode *node, size_t shift, bytes key, uint64_t rank) noexcept:
@@ -386,11 +386,11 @@ cdef class Walk(Tree):
         self.leave_child(level)
         other.leave_child(level)
 
-    cdef read(self):
+    cdef inline read(self):
         if self.block != NULL and not _parse(&self.entry, _first(self.block) + self.offset, _limit(self.block)):
             raise SystemError("a block of rows is corrupt")
 
-    cdef step(self):
+    cdef inline void step(self) noexcept:
         self.offset = self.entry.end - _first(self.block)
         if self.offset == self.block.size:
             self.leave_child(0)
@@ -412,7 +412,7 @@ cdef class Rows(Tree):
             start = waiting
             at = entry.end = start
             while _parse(&entry, entry.end, start + len(waiting)):
-                if entry.row == entry.end or (last is not None and _compare(&entry, _start(last), _end(last)) <= 0):
+                if entry.row == entry.end or (last is not None and _compare(entry.key, entry.row, _start(last), _end(last)) <= 0):
                     raise ValueError(f"row {self.count} is empty, or its key is out of order")      # a loop might never end
                 last = _between(entry.key, entry.row)
                 self.count += 1
@@ -461,14 +461,15 @@ cdef class Rows(Tree):
                 continue
             old.read()
             new.read()
-            order = 1 if old.block == NULL else -1 if new.block == NULL else _compare(&old.entry, new.entry.key, new.entry.row)
+            order = (1 if old.block == NULL else -1 if new.block == NULL
+                     else _compare(old.entry.key, old.entry.row, new.entry.key, new.entry.row))
             if order <= 0:
                 old.step()
             if order >= 0:
                 new.step()
             if order < 0:
                 yield _between(old.entry.key, old.entry.row), None
-            elif order > 0 or _between(old.entry.row, old.entry.end) != _between(new.entry.row, new.entry.end):
+            elif order > 0 or _compare(old.entry.row, old.entry.end, new.entry.row, new.entry.end):
                 yield _between(new.entry.key, new.entry.row), _between(new.entry.row, new.entry.end)
 
     def shares(self):
@@ -516,7 +517,7 @@ cdef class Rows(Tree):
         entry.end = _first(block) + self.last_start
         while order < 0 and _parse(entry, _pass_lower(entry.end, end, rank, next_rank), end):
             if _rank(entry.key, entry.row, end) >= rank:
-                order = _compare(entry, _start(key), _end(key))
+                order = _compare(entry.key, entry.row, _start(key), _end(key))
         if order > 0:
             entry.end = entry.start
         self.last_key, self.last_start = key, entry.start - _first(block)

@@ -8,12 +8,12 @@ from paxos.typed._call_context import CallContexts
 from paxos.typed._call_limit import CallLimit
 from paxos.typed.codec._shapes import Shape
 from paxos.typed.tables._entries import Entries
+from paxos.typed.tables._index_keeper import IndexKeeper
 from paxos.typed.tables._journal import Journal
 from paxos.typed.tables._keys import RangeEnd
 from paxos.typed.tables._rows import Rows
 from paxos.typed.tables.class_indexes import ClassIndexes
 from paxos.typed.tables.index import IndexSpec
-from paxos.typed.tables.index_keeper import IndexKeeper
 from paxos.typed.tables.key_order import KeyOrder
 from paxos.typed.tables.narrowing import RowCheck
 from paxos.typed.tables.row_codec import RowCodec

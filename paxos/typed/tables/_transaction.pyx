@@ -182,7 +182,8 @@ cdef class HeldRow:
             except (TypeError, ValueError, VersionRefused):
                 # A class may replace or delete a row that it cannot read. If the new row is at fault, it raises again below.
                 self.indexed = None
-                self.store.source.remove(self.store.indexes, self.key, self.before)
+                for index, (values, head) in zip(self.store.indexes, self.store.source.places_of(self.store.indexes, self.before)):
+                    (<Entries>index).move(self.key, values, head, (), None)
                 self.indexed = ()
         if self.store.has_values(self.row, self.indexed):
             return None

@@ -3,17 +3,21 @@
 A *backfill* fills an index, or sweeps dropped values out of a table. Its cursor is a part of the state, so any leader can go on.
 """
 
+from itertools import batched
 from typing import Final
 
 from paxos.typed.tables._entries import TrackedRows
+from paxos.typed.tables._index_keeper import IndexKeeper
 from paxos.typed.tables._rows import Rows
+from paxos.typed.tables._transaction import page_of
 from paxos.typed.tables.dropping import sweeper_for
-from paxos.typed.tables.index_keeper import IndexKeeper
 from paxos.typed.tables.stored import CURSOR, INDEX_MARK, StoredState
 
 #: A page ends after so many rows or bytes. It then takes a few milliseconds.
-PAGE_ROWS: Final = 250
-PAGE_BYTES: Final = 128 << 10
+PAGE_ROWS: Final = 4000
+PAGE_BYTES: Final = 512 << 10
+SWEPT_ROWS: Final = 250  # a sweep takes longer for each row, and writes it again
+SWEPT_BYTES: Final = 128 << 10
 
 
 def do_page(state: StoredState) -> list[TrackedRows]:
@@ -25,10 +29,12 @@ def do_page(state: StoredState) -> list[TrackedRows]:
     table = state.tables.get(name.decode())
     if table is None or (index and index not in table.indexes):
         raise ValueError(f"the state has a backfill for {name[:100]!r}, but lacks that table or its index")
-    page, next_key = _page(table.rows, cursor.removeprefix(CURSOR))
-    changed = _fill(state, index, page) if index else _sweep(state, table.rows, page)
+    limits = (PAGE_ROWS, PAGE_BYTES) if index else (min(PAGE_ROWS, SWEPT_ROWS), SWEPT_BYTES)
+    page, has_more = page_of([table.rows], cursor.removeprefix(CURSOR), None, False, None, None, *limits)
+    following = table.rows.after(page[-2], False) if has_more else None
+    changed = IndexKeeper(state, index).fill(page) if index else _sweep(state, table.rows, page)
     cursors = TrackedRows(state.backfills)
-    cursors.swap(backfill, None if next_key is None else CURSOR + next_key)
+    cursors.swap(backfill, None if following is None else CURSOR + following[0])
     return [*changed, cursors]
 
 
@@ -38,27 +44,9 @@ def finish_backfills(state: StoredState) -> None:
         do_page(state)
 
 
-def _page(rows: Rows, start: bytes) -> tuple[list[tuple[bytes, bytes]], bytes | None]:
-    """Returns some rows from ``start`` on, and the key that follows them."""
-    page: list[tuple[bytes, bytes]] = []
-    size, found = 0, rows.after(start, True)
-    while found is not None and len(page) < PAGE_ROWS and size < PAGE_BYTES:
-        page.append(found)
-        size += len(found[0]) + len(found[1])
-        found = rows.after(found[0], False)
-    return page, None if found is None else found[0]
-
-
-def _fill(state: StoredState, index: bytes, page: list[tuple[bytes, bytes]]) -> list[TrackedRows]:
-    keeper = IndexKeeper(state, index)
-    for key, data in page:
-        keeper.add(key, data)
-    return [*keeper.tracked]
-
-
-def _sweep(state: StoredState, rows: Rows, page: list[tuple[bytes, bytes]]) -> list[TrackedRows]:
+def _sweep(state: StoredState, rows: Rows, page: list[bytes]) -> list[TrackedRows]:
     sweeper, tracked = sweeper_for(state.recorded, state.dropped), TrackedRows(rows)
-    for key, data in page:
+    for key, data in batched(page, 2, strict=True):
         if (swept := sweeper.swept(data)) != data:
             tracked.swap(key, swept)
     return [tracked]

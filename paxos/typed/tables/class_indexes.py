@@ -15,13 +15,13 @@ from paxos.typed.codec.classes import describe, type_name
 from paxos.typed.codec.stored_names import stored_name
 from paxos.typed.declarations import rules_of
 from paxos.typed.tables._entries import Entries
+from paxos.typed.tables._index_keeper import IndexKeeper
 from paxos.typed.tables._keys import decode_key, encode_key
 from paxos.typed.tables._rows import Rows
 from paxos.typed.tables._transaction import TRANSACTIONS
 from paxos.typed.tables.declared import indexes_of, key_hint, key_type, row_classes
 from paxos.typed.tables.enum_keys import with_enums, with_members
 from paxos.typed.tables.index import IndexSpec
-from paxos.typed.tables.index_keeper import IndexKeeper
 from paxos.typed.tables.key_values import key_values_of, may_hold
 from paxos.typed.tables.names import StoredPart, names_of
 from paxos.typed.tables.own_entries import OwnEntries
@@ -127,8 +127,6 @@ class ClassIndexes:
             return False
         return end is None or (high is not None and high <= end)
 
-    def remove(self, indexes: list[Entries], key: bytes, data: bytes | None) -> None:
-        """Removes the entries of a row that the class cannot read."""
-        places = [IndexKeeper(self._state, self._indexes[each.spec.name]).place_of(data) for each in indexes]
-        for entries, place in zip(indexes, places, strict=True):
-            entries.move(key, *place, (), None)
+    def places_of(self, indexes: list[Entries], data: bytes | None) -> list[tuple[tuple[object, ...], bytes | None]]:
+        """Returns the fields and the head in each index, for a row that the class cannot read."""
+        return [IndexKeeper(self._state, self._indexes[each.spec.name]).place_of(data) for each in indexes]

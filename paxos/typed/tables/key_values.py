@@ -55,7 +55,7 @@ def may_hold(key_type: Any, key_value: bytes) -> bool:
 def key_part(key_type: Any, value: Any, key_values: Mapping[str, bytes]) -> object:
     """Returns a value without stand-ins. A member of the key type's enum becomes its name. Raises TypeError or ValueError."""
     if isinstance(key_type, int):
-        return value if type(value) is _CLASSES[key_type] else _scalar(key_type, value, key_values)
+        return _scalar(key_type, value, key_values)
     if isinstance(key_type, KeyEnum):
         if not isinstance(value, enum.Enum) or _enum_of(value) != key_type.name:
             raise _other_type(value, key_type.name)

@@ -11,9 +11,10 @@ from collections.abc import Mapping
 from typing import Final
 
 from paxos.typed.codec.errors import MissingResource
+from paxos.typed.tables._entries import row_key
+from paxos.typed.tables._index_keeper import IndexKeeper
 from paxos.typed.tables._keys import has_datetimes
 from paxos.typed.tables._rows import Rows
-from paxos.typed.tables.index_keeper import IndexKeeper
 from paxos.typed.tables.stored import StoredState
 
 #: Finds each encoded ``datetime`` that has a ``ZoneInfo``. Other bytes seldom match, and that only costs time.
@@ -42,10 +43,6 @@ def own_entries(state: StoredState, known: Mapping[bytes, OwnEntries]) -> dict[b
             found[index] = OwnEntries(state, index, b"")
             found[index].check_page()
     return found
-
-
-def _row_key(entry: bytes, value: bytes) -> bytes:
-    return entry[len(entry) - int.from_bytes(value, "little") :]
 
 
 class OwnEntries:
@@ -103,13 +100,18 @@ class OwnEntries:
         changes = [*stored.changes_since(self._stored)]
         written = {key: data for key, data in rows.changes_since(self._rows) if data}
         self._has_zones = self._has_zones or any(map(ZONED.search, written.values()))
-        for entry, _ in changes:
+        if follows_stored := self._are_stored():
+            own.become(stored)
+        for entry, _ in () if follows_stored else changes:
             if value := self._stored.get(entry):
                 own.swap(self._own_entry(self._rows, entry, value), None)
         for entry, value in changes:
             if value:
-                own.swap(self._own_entry(rows, entry, value), value)
-                written.pop(_row_key(entry, value), None)
+                if (right := self._own_entry(rows, entry, value)) != entry and follows_stored:
+                    own.swap(entry, None)
+                if right != entry or not follows_stored:
+                    own.swap(right, value)
+                written.pop(row_key(entry, value), None)
         for key, data in written.items():  # the old and the new time may be one moment only for the leader
             old, new = self._head(self._rows.get(key)), self._head(data)
             if old and new and old != new and (value := own.swap(old + key, None)):
@@ -127,7 +129,7 @@ class OwnEntries:
         return found
 
     def _own_entry(self, rows: Rows, entry: bytes, value: bytes) -> bytes:
-        key, is_checked = _row_key(entry, value), self.cursor is None or entry < self.cursor
+        key, is_checked = row_key(entry, value), self.cursor is None or entry < self.cursor
         return head + key if is_checked and (head := self._head(rows.get(key))) else entry
 
     def _head(self, data: bytes | None) -> bytes | None:

@@ -245,13 +245,30 @@ BY_A, UNIQUE = "by_a = paxos.Index('rows', 'a')", "by_a = paxos.Index('rows', 'a
 
 def test_an_index_may_be_larger_than_a_write_set(monkeypatch: pytest.MonkeyPatch) -> None:
     old, new = releases(source("a: str", f"«→{BY_A}»"))
-    group = Group(old, "rows.update({key: Row('x' * 10_000) for key in range(100)})")
-    monkeypatch.setattr(tentative, "MOST_WRITE_SET_BYTES", 200_000)
+    group = Group(old, "rows.update({key: Row('x' * 40_000) for key in range(100)})")
+    monkeypatch.setattr(tentative, "MOST_WRITE_SET_BYTES", 800_000)
     assert group.fill(new).is_complete
     assert len(group.view(new).by_a) == 100
 
 
-def test_no_code_uses_an_index_before_it_is_complete() -> None:
+@pytest.mark.parametrize(
+    ("hint", "value"),
+    [
+        ("Part", "Part(9, 9)"),
+        ("frozenset[Part]", "frozenset([Part(9, 9)])"),
+        ("list[Any]", "functools.reduce(lambda inner, _: [inner], range(150), [Part(9, 9)])"),
+    ],
+)
+def test_a_backfill_takes_the_field_of_the_row_and_not_that_of_a_part(hint: str, value: str) -> None:
+    part = "import functools\nfrom typing import Any\n@dataclass(frozen=True)\nclass Part: a: int; b: int"
+    old, new = releases(source(f"before: {hint}; a: int; after: {hint}; part: Part", f"«→{BY_A}»", part))
+    group = Group(old, f"rows[0] = Row({value}, 1, {value}, Part(9, 9))")
+    assert group.fill(new).is_complete
+    assert [*group.view(new).by_a] == [(1, 0)]
+
+
+def test_no_code_uses_an_index_before_it_is_complete(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(backfills, "PAGE_ROWS", 250)
     old, new = releases(source("a: int", f"«→{BY_A}»"))
     group = Group(old, "rows.update({key: Row(-key) for key in range(600)})")
     group.record(new)
