@@ -293,7 +293,7 @@ def test_the_writes_of_several_groups_are_one_burst(
             if begin:
                 self.writes_before = self.group(0).status().log_writes
             elif steps[-1] == "w":
-                time.sleep(0.05)  # the engine has time to take the write sets
+                time.sleep(0.02)  # the engine has time to take the write sets
                 steps.append(" held" if self.group(0).status().log_writes == self.writes_before else " taken")
             steps.append("(" if begin else ")")
             super().gather(begin)
@@ -309,10 +309,13 @@ def test_the_writes_of_several_groups_are_one_burst(
     async def main() -> None:
         async with cluster(tmp_path, 1, kinds={"bank": Bank}) as nodes, asyncio.timeout(DEADLINE):
             groups = [await nodes[1].create_group(name, kind="bank") for name in "abc"]
-            while wanted not in "".join(steps):
-                await asyncio.sleep(0.01)  # the engine falls asleep
+            # After a request has come through the engine, the next ones go straight to Python, and leave the engine asleep.
+            rounds: list[bool] = []
+            while rounds[-2:] != [True, True]:
+                steps[:] = ["-"]
                 await asyncio.gather(*map(client, groups))
-            await asyncio.sleep(0.01)
+                await asyncio.sleep(0.01)
+                rounds.append(wanted in "".join(steps))
             steps[:] = ["-"]
             await groups[0].execute(Bank.deposit(1))
             assert "(w" not in "".join(steps), "a lone write set has waited for others"
