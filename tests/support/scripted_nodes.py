@@ -153,6 +153,7 @@ class Net(asyncio.BaseEventLoop):
         self.link = self.inside(
             ClientLink, [f"{node}:1" for node in nodes], ClusterIdentity(), UserCredentials(**credentials), step_timeout
         )
+        self.link.refuse_own_thread = lambda: None  # the tests also use the link as a ClientConnection
         return self.link
 
     def inside(self, function: Callable[..., Any], *arguments: object) -> Any:
