@@ -109,7 +109,8 @@ def test_a_lookup_sees_the_change_of_any_row_that_the_command_has_kept(cls: Any,
                 old, new = (step - 1) * COUNT + key, step * COUNT + key
                 assert old in store.by_code
                 _kept = change(row, new)
-                assert (old in store.by_code, new in store.by_code) == (False, True)
+                assert new in store.by_code  # comes first, because a lookup of the old code would look at this row anyway
+                assert old not in store.by_code
 
     run(store, command)
     assert [*store.by_code] == [*range(2 * COUNT, 3 * COUNT)]
@@ -128,7 +129,7 @@ def test_a_lookup_sees_a_change_through_something_else_than_the_row(keep: Any, f
         for key, kept in enumerate([keep(row) for row in store.rows.values()]):
             assert key in store.by_code
             fields_of(kept)["code"] += COUNT
-            assert key not in store.by_code
+            assert key + COUNT in store.by_code
 
     run(store, command)
 
