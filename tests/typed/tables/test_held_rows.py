@@ -109,7 +109,7 @@ def test_a_lookup_sees_the_change_of_any_row_that_the_command_has_kept(cls: Any,
                 old, new = (step - 1) * COUNT + key, step * COUNT + key
                 assert old in store.by_code
                 _kept = change(row, new)
-                assert new in store.by_code  # comes first, because a lookup of the old code would look at this row anyway
+                assert new in store.by_code  # first, because a lookup of `old` would look at this row anyway
                 assert old not in store.by_code
 
     run(store, command)
