@@ -85,6 +85,14 @@ TABLES = (
         hunt="test typed/tables/test_held_rows.py::test_a_lookup_sees_a_change_through_something_else_than_the_row",
     ),
     Mutant(
+        "index-misses-replaced-dict",
+        "79: a command does not see that it has given a row another __dict__",
+        "typed/tables/_transaction.pyx:_note_assignment",
+        ".lag()",
+        ".unwatch()",
+        hunt="test typed/tables/test_held_rows.py::test_a_lookup_sees_the_change_of_any_row_that_the_command_has_kept",
+    ),
+    Mutant(
         "index-misses-released-rows",
         "79: a released row keeps its old entries",
         "typed/tables/_transaction.pyx:release",

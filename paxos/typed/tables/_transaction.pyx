@@ -10,7 +10,7 @@ objects. Reference counts decide this, so the code cannot tell.
 
 Rows change in place, so the indexes lag behind them. Each read of an index, each release and the commit first bring the entries
 of the held rows up to date (rule 79). Of many held rows, a read looks only at the *lagging* ones, which code may have changed
-since the last read: those that it has fetched or assigned, and those whose `__dict__` has told a watcher of a change.
+since the last read: those that it has fetched or assigned, and those that have reported a change; see `_can_watch`.
 
 At a leader, each transaction ends by writing its changes to a journal (rule 86).
 
@@ -29,6 +29,7 @@ another release declares. `lacked` has the fields in which the caller's class di
 cimport cython
 from cpython.dict cimport PyDict_Next
 from cpython.list cimport PyList_SetSlice
+from cpython.mem cimport PyMem_RawMalloc
 from cpython.object cimport Py_TYPE, PyObject
 from cpython.tuple cimport PyTuple_GET_ITEM
 from libc.stdint cimport uint64_t
@@ -43,7 +44,8 @@ from paxos.typed.tables._keys cimport RangeEnd, decode_key, encode_key
 from paxos.typed.tables._rows cimport Rows
 
 import zlib
-from functools import partial
+from functools import lru_cache, partial
+from types import GetSetDescriptorType
 from weakref import getweakrefcount
 
 from paxos.errors import VersionRefused
@@ -51,7 +53,7 @@ from paxos.typed.codec.classes import describe
 from paxos.typed.codec.errors import Malformed, MissingResource, TooDeep, Unstorable
 from paxos.typed.tables.key_order import order_of
 from paxos.typed.tables.lacked_fields import parts_in, refuse_attribute_reset, refuse_reset
-from paxos.typed.tables.row_codec import comes_back_alike, has_fields_in_dict
+from paxos.typed.tables.row_codec import comes_back_alike
 from paxos.typed.codec.texts import brief, path_text, path_to, with_class
 from paxos.typed.tables._keys import check_zones, encode_bound, has_datetimes
 
@@ -64,8 +66,14 @@ cdef extern from "Python.h":
     ctypedef enum PyDict_WatchEvent:
         pass
     int PyDict_AddWatcher(int (*callback)(PyDict_WatchEvent, PyObject *, PyObject *, PyObject *) except -1) except -1
+    bint PyDict_CheckExact(PyObject *value)
     int PyDict_Watch(int watcher, object watched) except -1
     int PyDict_Unwatch(int watcher, PyObject *watched) except -1
+    ctypedef struct PyGetSetDef:
+        int (*set)(PyObject *target, PyObject *value, void *closure) except -1
+        void *closure
+    ctypedef struct PyGetSetDescrObject:
+        PyGetSetDef *d_getset
     PyObject *PyErr_GetRaisedException()
     void PyErr_SetRaisedException(PyObject *error)
 
@@ -86,7 +94,7 @@ cdef object MISSING = object()
 cdef bytes PENDING = b""
 
 TRANSACTIONS = {}
-#: The HeldRow of each watched dict, by the address of that dict.
+#: Each watched HeldRow, by the address of its row, and by that of the row's dict.
 cdef dict WATCHED = {}
 cdef int WATCHER = PyDict_AddWatcher(_note_change)
 
@@ -104,7 +112,7 @@ cdef class HeldRow:
     cdef bytes before, stored   # the row's bytes in the table before it was held, and now
     cdef bint is_mutable, is_polled     # no watcher can see the fields of a polled row, so it always lags
     cdef tuple indexed          # the values of the fields, as the indexes have them; None: as in `before`
-    cdef PyObject *watched      # the dict that has the fields, while its next change makes the row lag; or NULL
+    cdef PyObject *watched      # the dict or tuple that has the fields, while its next change makes the row lag; or NULL
 
     cdef str location(self, part):
         return self.store.location(self.key) + path_to(part, self.row)
@@ -201,25 +209,28 @@ cdef class HeldRow:
 
     cdef inline int unwatch(self) except -1:
         if self.watched != NULL:
-            PyDict_Unwatch(WATCHER, self.watched)
+            if PyDict_CheckExact(self.watched):
+                PyDict_Unwatch(WATCHER, self.watched)
             del WATCHED[<size_t>self.watched]
+            WATCHED.pop(<size_t><PyObject *>self.row, None)
             self.watched = NULL
         return 0
 
     cdef bint watch(self) except -1:
-        """Returns whether :meth:`lag` will precede the next change of an indexed field. Python reports no change of a slot."""
+        """Returns whether :meth:`lag` will precede the next change of an indexed field."""
         cdef bint is_free = references(<PyObject *>self.row) == 1 and not getweakrefcount(self.row)
         cdef bint has_dict = Py_TYPE(self.row).tp_dictoffset != 0
-        if not (has_dict or (type(self.row) is dict and not is_free)):
-            return is_free or not self.is_mutable or isinstance(self.row, tuple)
         own = PyObject_GenericGetDict(self.row, NULL) if has_dict else self.row
-        if is_free and references(<PyObject *>own) == 2:        # nobody has kept vars(row)
+        if not self.is_mutable or (is_free and references(<PyObject *>own) == 2):       # nobody has kept vars(row)
             return True
-        self.is_polled = self.is_polled or (has_dict and not has_fields_in_dict(type(self.row), self.store.fields))
-        if self.is_polled or WATCHED.setdefault(<size_t><PyObject *>own, self) is not self:     # it may be under two keys for now
+        self.is_polled = self.is_polled or not _can_watch(type(self.row), self.store.fields)
+        if self.is_polled or (has_dict and not (type(own) is dict and self.store.has_values(own, self.indexed))):
+            return False
+        if WATCHED.setdefault(<size_t><PyObject *>own, self) is not self:       # it may be under two keys for now
             return False
         self.watched = <PyObject *>own
-        return PyDict_Watch(WATCHER, own) == 0
+        WATCHED[<size_t><PyObject *>self.row] = self
+        return type(own) is not dict or PyDict_Watch(WATCHER, own) == 0
 
     cdef bint release(self) except -1:
         """Stores and forgets the row, if no code can tell. Returns whether it did."""
@@ -241,6 +252,44 @@ cdef class HeldRow:
             self.store.lagging.pop(self.key, None)
         self.note_size()
         return True
+
+
+@lru_cache(maxsize=1024)
+def _can_watch(cls, tuple names):
+    """Whether the objects of a class can report each change of these attributes. Python reports no change of a slot.
+
+    A watcher reports the changes of a dict. The setters of `__dict__` and `__class__` report an assignment, which no watcher sees.
+    """
+    if issubclass(cls, dict):
+        return cls is dict
+    attributes = {name: each for base in reversed(cls.__mro__) for name, each in vars(base).items()}
+    if not cls.__dictoffset__:
+        return issubclass(cls, tuple) and _wrap_setter(attributes["__class__"])
+    if any([hasattr(type(attributes.get(name)), "__get__") for name in names]):
+        return False
+    return _wrap_setter(attributes["__class__"]) and _wrap_setter(attributes.get("__dict__"))
+
+
+cdef bint _wrap_setter(descriptor) except -1:
+    """Makes a built-in descriptor report assignments from now on, and returns whether it could. It behaves as before."""
+    if type(descriptor) is not GetSetDescriptorType:
+        return False
+    cdef PyGetSetDef *present = (<PyGetSetDescrObject *><PyObject *>descriptor).d_getset
+    if present.set == NULL or present.closure != NULL:
+        return present.set == _note_assignment
+    cdef PyGetSetDef *wrapper = <PyGetSetDef *>PyMem_RawMalloc(sizeof(PyGetSetDef))     # other interpreters share `present`
+    if wrapper == NULL:
+        raise MemoryError
+    wrapper[0] = present[0]
+    wrapper.set, wrapper.closure = _note_assignment, present
+    (<PyGetSetDescrObject *><PyObject *>descriptor).d_getset = wrapper
+    return True
+
+
+cdef int _note_assignment(PyObject *target, PyObject *value, void *wrapped) except -1:
+    if WATCHED and (held := WATCHED.get(<size_t>target)) is not None:
+        (<HeldRow>held).lag()
+    return (<PyGetSetDef *>wrapped).set(target, value, NULL)
 
 
 cdef int _note_change(PyDict_WatchEvent event, PyObject *watched, PyObject *key, PyObject *value) except -1:
@@ -631,6 +680,7 @@ cdef class RowStore:
             self.transaction.changes += 1
             self.clear_rows()
             for held in self.held.values():
+                held.lag()
                 held.row, held.stored, held.is_mutable, held.indexed = MISSING, None, False, ()
 
     cdef int clear_rows(self) except -1:

@@ -106,15 +106,6 @@ def comes_back_alike(cls: type, names: tuple[str, ...]) -> bool:
     return names[: len(first)] == first
 
 
-@functools.lru_cache(maxsize=1024)
-def has_fields_in_dict(cls: type, names: tuple[str, ...]) -> bool:
-    """Whether each change of these attributes changes an object's ``__dict__``. Pydantic replaces that if it validates them."""
-    config = getattr(cls, "model_config", getattr(cls, "__pydantic_config__", None))
-    if issubclass(cls, dict) or (isinstance(config, dict) and config.get("validate_assignment")):
-        return False
-    return not any(hasattr(type(inspect.getattr_static(cls, name, None)), "__get__") for name in names)
-
-
 class RowCodec(Codec):
     """Writes and reads rows with some ``classes``. It adds their new names to the ``recorded`` forms. Any thread may use it.
 

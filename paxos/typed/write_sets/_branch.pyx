@@ -20,7 +20,7 @@ _write_set_loop.pyx takes each write set through these steps:
     confirm   after it was applied: compares the checksums, and removes it from ``pending``
 
 A *schema step* is a request to change the schema; see releases/eligibility.py. It asks for one *page* of a backfill, such as the
-index entries of 250 rows, or it replaces *layouts*, the stored schemas of the state machines. The objects of a branch were loaded
+index entries of some rows, or it replaces *layouts*, the stored schemas of the state machines. The objects of a branch were loaded
 for the old layouts, so such a write set is the last one of its branch.
 
 The *steady time* is the group's replicated monotonic clock. _branch.pyi describes the public attributes, and

@@ -82,6 +82,18 @@ def assign_and_keep_the_dict(row: Any, code: int) -> object:
     return before
 
 
+def replace_and_keep_the_dict(row: Any, code: int) -> object:
+    before = vars(row)
+    object.__setattr__(row, "__dict__", {"code": code})
+    return before
+
+
+def initialize_and_keep_the_dict(row: Any, code: int) -> object:
+    before = vars(row)
+    row.__init__(code=code)
+    return before
+
+
 def assign_while_an_exception_passes(row: Any, code: int) -> None:
     with pytest.raises(ZeroDivisionError):
         print(assign_and_keep_the_dict(row, code), 1 / 0)
@@ -92,6 +104,8 @@ def assign_while_an_exception_passes(row: Any, code: int) -> None:
     [
         *((cls, assign) for cls in (Plain, Slotted, SlottedWithDict, Struct, Model, Validating)),
         *((cls, assign_and_keep_the_dict) for cls in (Plain, Model, Validating, ValidatingDataclass)),
+        *((cls, replace_and_keep_the_dict) for cls in (Plain, Frozen, Model)),
+        (Model, initialize_and_keep_the_dict),
         (Validating, assign_while_an_exception_passes),
         (Plain, lambda row, code: vars(row).update(code=code)),
         (Plain, lambda row, code: setattr(row, "__dict__", {"code": code})),
@@ -134,6 +148,45 @@ def test_a_lookup_sees_a_change_through_something_else_than_the_row(keep: Any, f
     run(store, command)
 
 
+class OtherPlain:
+    code = property(lambda _: -1)
+
+
+class OtherNamed(tuple[int]):
+    __slots__ = ()
+    code = -1
+
+
+@pytest.mark.parametrize(("cls", "other"), [(Plain, OtherPlain), (Named, OtherNamed)])
+def test_a_lookup_sees_that_a_row_has_got_another_class(cls: Any, other: Any) -> None:
+    store, rows = machine_with(cls), [cls(key) for key in range(COUNT)]
+
+    def command() -> None:
+        store.rows.update(enumerate(rows))
+        for row in rows:
+            assert -1 not in store.by_code
+            row.__class__ = other
+            assert -1 in store.by_code
+            row.__class__ = cls
+
+    run(store, command)
+
+
+def test_rows_may_be_cleared_while_they_are_watched() -> None:
+    store, rows = machine_with(Plain), [Plain(key) for key in range(COUNT)]
+
+    def command() -> None:
+        store.rows.update(enumerate(rows))
+        assert 0 in store.by_code
+        store.rows.clear()
+        store.rows.update(enumerate(rows, COUNT))
+        assert 0 in store.by_code
+        _kept = replace_and_keep_the_dict(rows[0], -1)
+        assert 0 not in store.by_code
+
+    run(store, command)
+
+
 def test_an_object_under_two_keys_moves_both_entries() -> None:
     store, rows = machine_with(Plain), [Plain(key) for key in range(COUNT)]
 
@@ -150,7 +203,7 @@ def test_an_object_under_two_keys_moves_both_entries() -> None:
     assert [*store.by_code] == [-1, *range(1, COUNT + 1)]
 
 
-@pytest.mark.parametrize("base", [Plain, Model, Named, Slotted])
+@pytest.mark.parametrize("base", [Plain, Model, Validating, Named, Slotted])
 def test_lookups_read_each_row_a_few_times(base: Any) -> None:
     reads = 0
 
