@@ -28,7 +28,7 @@ from paxos.typed.codec._shapes import row_violation
 from paxos.typed.codec._values import set_attribute
 from paxos.typed.codec.call_codec import MOST_ROW_LEVELS, CallCodec
 from paxos.typed.codec.class_codec import setter_of
-from paxos.typed.codec.classes import EXTRA, FIELDS_SET, describe, is_foreign
+from paxos.typed.codec.classes import EXTRA, FIELDS_SET, PRIVATE, describe, is_foreign
 from paxos.typed.codec.errors import MissingResource
 from paxos.typed.codec.stored_names import retired_of, stored_name
 from paxos.typed.codec.texts import brief, path_text, with_class
@@ -243,7 +243,8 @@ cdef class JsonReader:
     cdef _set_fields(self, value, ReadPlan plan, dict entries):
         fields_set, field_by_stored_name = entries.pop(FIELDS_GIVEN, None), {}
         if plan.newer:
-            self.defaulted.update([f"{plan.name}.{each}" for each in plan.newer if each not in entries])
+            private = entries[PRIVATE] if type(entries.get(PRIVATE)) is dict else ()  # no header lists these attributes
+            self.defaulted.update([f"{plan.name}.{each}" for each in plan.newer if each not in entries and each not in private])
         for field, data in entries.items():
             if (found := plan.fields.get(field)) is None:
                 found = self._field(plan, type(value), field)

@@ -139,3 +139,15 @@ def test_a_default_is_reported_if_any_row_takes_it() -> None:
     assert not reader.defaulted
     reader.value("rows", {"password": "a"})
     assert reader.defaulted == {"Account.credit"}
+
+
+class Session(pydantic.BaseModel):
+    _uses: int = 0
+
+
+def test_the_default_of_a_private_attribute_is_reported_only_if_a_row_takes_it() -> None:
+    reader = JsonReader(owner := owner_of(Session), header_of(owner()))
+    assert reader.value("rows", {"__pydantic_private__": {"_uses": 1}})._uses == 1
+    assert not reader.defaulted
+    assert reader.value("rows", {})._uses == 0
+    assert reader.defaulted == {"Session._uses"}
