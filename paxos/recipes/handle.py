@@ -2,7 +2,7 @@
 
 import logging
 import math
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Annotated, Any, Final, cast
 
@@ -70,14 +70,6 @@ class Handle[M: Replicated = Any]:
         timeout = self._timeout if timeout is None else timeout
         called = self._group.execute(call, key=key, timeout=timeout, machine=self._machine)
         return cast("R", await self._runner.result(called))
-
-    def _try_to_spawn(self, work: Coroutine[Any, Any, None], name: str) -> bool:
-        try:
-            self._runner.spawn(work, name)
-        except RuntimeError:  # the event loop or the interpreter has ended; the lease ends by itself
-            work.close()
-            return False
-        return True
 
     async def _insist(self, attempt: Callable[[], Awaitable[object]], seconds: float) -> None:
         """Repeats a clean-up in the background, for the ``seconds`` in which it can still have an effect."""

@@ -543,7 +543,7 @@ class _Claim(Handle):
         return token
 
     def _withdraw_later(self) -> None:
-        if not self._try_to_spawn(self._withdraw(), "paxos-lock"):
+        if not self._runner.try_to_spawn(self._withdraw(), "paxos-lock"):
             self._lost = True
 
     async def _withdraw(self) -> None:

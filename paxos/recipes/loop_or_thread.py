@@ -74,6 +74,15 @@ class Runner:
         """Runs a coroutine concurrently, in a task with this name or on a thread of the pool. It must end by itself."""
         self._threads().run(lambda: finish(work))
 
+    def try_to_spawn(self, work: Coroutine[Any, Any, None], name: str) -> bool:
+        """Like :meth:`spawn`. Returns False if threads have run out, or if the event loop or the interpreter has ended."""
+        try:
+            self.spawn(work, name)
+        except RuntimeError:
+            work.close()
+            return False
+        return True
+
     def later(self, seconds: float, work: Work, name: str) -> Callable[[], object]:
         """Spawns ``work()`` after ``seconds``. Returns the function that cancels this. With threads, that may come too late."""
         return self._threads().later(seconds, lambda: finish(work()))

@@ -346,7 +346,8 @@ class _Delivery:
 
     def _begin_visit(self, work: Callable[[], Awaitable[None]]) -> None:
         self._young[work], self._visits[work] = self._runner.now() + _SLOW_VISIT_SECONDS, None
-        self._runner.spawn(self._visit(work), "paxos-outbox")
+        if not self._runner.try_to_spawn(self._visit(work), "paxos-outbox"):  # hung handlers may have taken all threads
+            self._later(_PAUSE_SECONDS[0], partial(self._begin_visit, work))
 
     def _on_visit_ended(self, visit: object) -> None:
         del self._visits[visit]
@@ -426,8 +427,8 @@ class _Delivery:
             return
         name, id_ = tenant.name, effect_id(tenant.name, job)
         effect = Effect(id_, job.item, name, job.attempt)
-        worker.begin(job, self, self._time_limit)
         try:
+            await worker.begin(job, self, self._time_limit)
             if isinstance(self._node, Group):
                 async with asyncio.timeout(self._time_limit):
                     await self._handler(effect)

@@ -160,7 +160,7 @@ class _JobBlock[T = Any]:
         job = await self._worker.take(math.inf)
         assert job is not None
         self._job, self._process = job, os.getpid()
-        self._worker.begin(job, self)
+        await self._worker.begin(job, self)
         return job
 
     async def _exit(self, _type: object, error: BaseException | None, _trace: object) -> None:

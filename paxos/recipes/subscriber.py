@@ -11,6 +11,7 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 from paxos import Event, EventsLost, PaxosError, Query
+from paxos.api.waiting import finish
 from paxos.recipes.handle import AnySubscription, Callee, Handle
 
 #: A subscription is kept for this many seconds after its last wait.
@@ -47,7 +48,10 @@ class Subscriber(Handle):
             self._close()
         else:
             (peers := _idle.setdefault(self._callee, deque())).append(self)
-            self._cancel = self._runner.later(left, lambda: self._expire(peers), "paxos-subscriber")
+            try:
+                self._cancel = self._runner.later(left, lambda: self._expire(peers), "paxos-subscriber")
+            except RuntimeError:  # threads have run out, but the waiter must get its result
+                finish(self._expire(peers))
 
     async def _expire(self, peers: deque[Subscriber]) -> None:
         with contextlib.suppress(ValueError):  # a thread has just borrowed this subscriber

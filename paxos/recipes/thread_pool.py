@@ -1,12 +1,13 @@
 """The daemon threads that do the background work of recipes, now or after a delay. They end when they have been idle.
 
 The pool has no limit, because work may block for ever, and must not delay the renewal of a lease. ``ThreadPoolExecutor`` would
-keep its threads, and wait for them at the exit.
+keep its threads, and wait for them at the exit. A timer that was accepted runs even if the process can start no more threads.
 """
 
 import math
 import queue
 import threading
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import Context
@@ -14,6 +15,7 @@ from functools import partial
 from typing import Final
 
 from paxos.group.tasks._forks import ProcessBound
+from paxos.logger import logger
 from paxos.syscalls import has_greenlets, monotonic
 
 #: A thread ends after this many seconds without work.
@@ -29,6 +31,8 @@ class ThreadPool(ProcessBound):
     def __init__(self) -> None:
         self._idle: list[queue.SimpleQueue[_Work]] = []  # the newest goes first, so that surplus threads end
         self._timers: dict[object, tuple[float, _Work]] = {}
+        self._due: deque[tuple[object, _Work]] = deque()
+        self._unfinished: set[object] = set()  # the keys of the timers that are due or running; they may set new timers
         self._next = math.inf  # a thread searches the timers at this time, or before it
         self._lock = threading.RLock()  # a finalizer may leave a block while its thread holds the lock
         self._changed = threading.Condition(self._lock)
@@ -67,14 +71,45 @@ class ThreadPool(ProcessBound):
         return partial(self._timers.pop, key, None)
 
     def _watch(self) -> None:
-        with self._lock:
-            while self._next < math.inf:
+        """Outlives all timers and their work. So that work can set the next timer without starting a thread."""
+        while True:
+            with self._lock:
                 self._changed.wait(min(max(self._next - monotonic(), _STEP_SECONDS), IDLE_SECONDS))
                 if self.forked:  # this is a greenlet, and the timers are those of the parent
                     return
                 now = monotonic()
                 for key, work in [(key, work) for key, (at, work) in self._timers.copy().items() if at <= now]:
-                    with suppress(RuntimeError):  # threads have run out, so the next step tries again
-                        self.run(work)
-                        self._timers.pop(key, None)
-                self._next = min([at for at, _ in self._timers.copy().values()], default=math.inf)
+                    self._timers.pop(key, None)
+                    self._unfinished.add(key)
+                    self._due.append((key, work))
+                default = now + IDLE_SECONDS if self._unfinished else math.inf
+                self._next = min([at for at, _ in self._timers.copy().values()], default=default)
+                if self._next == math.inf:
+                    return
+            if not self._call_helper():
+                self._run_due()
+
+    def _call_helper(self) -> bool:
+        """Lets another thread run due timers, if there are any. Returns False if threads have run out."""
+        try:
+            if self._due:
+                self.run(self._run_due)
+        except RuntimeError:
+            return False
+        return True
+
+    def _run_due(self) -> None:
+        while not self.forked:
+            try:
+                key, work = self._due.popleft()
+            except IndexError:
+                return
+            try:
+                # While other threads compute, each start waits long for the GIL. So the number of helpers doubles.
+                if self._call_helper():
+                    self._call_helper()
+                Context().run(work)
+            except Exception:  # this thread may be the one that watches all timers
+                logger.exception("the background work of a recipe has failed")
+            finally:
+                self._unfinished.discard(key)

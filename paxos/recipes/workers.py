@@ -231,7 +231,7 @@ class Worker(Handle[JobMachine[Any]]):
 
     def _clean_up_later(self, *calls: Command[Any]) -> None:
         attempt = partial(self._execute_all, calls, self._timeout)
-        self._try_to_spawn(self._insist(attempt, self.rules.visibility + min(self._timeout, 600)), "paxos-queue")
+        self._runner.try_to_spawn(self._insist(attempt, self.rules.visibility + min(self._timeout, 600)), "paxos-queue")
 
     async def _settle(self, jobs: Sequence[Job[Any]], *calls: Command[bool]) -> bool:
         """Ends the attempts at these jobs. A ``with`` block around one of the jobs then does nothing on exit."""
@@ -256,11 +256,15 @@ class Worker(Handle[JobMachine[Any]]):
 
     # -- blocks
 
-    def begin(self, job: Job[Any], block: object, limit: float = math.inf) -> None:
+    async def begin(self, job: Job[Any], block: object, limit: float = math.inf) -> None:
         """Keeps extending a job until :meth:`end`, but for no more than ``limit`` seconds, and only while ``block`` exists."""
-        renewals = _renewed[job.ticket] = Renewals(self._runner, "paxos-queue")
-        until = self._runner.now() + limit
-        renewals.start(self.rules.visibility / 4, partial(self._renew, job, weakref.ref(block), until))
+        renewals, until = Renewals(self._runner, "paxos-queue"), self._runner.now() + limit
+        try:
+            renewals.start(self.rules.visibility / 4, partial(self._renew, job, weakref.ref(block), until))
+        except RuntimeError:  # threads have run out
+            await self.give_back([job.ticket], unsure=False)
+            raise
+        _renewed[job.ticket] = renewals
 
     async def _renew(self, job: Job[Any], block: weakref.ref[object], until: float) -> float | None:
         if is_gone := block() is None:  # nobody can call `end` any more, for example after a KeyboardInterrupt

@@ -15,7 +15,9 @@ import pytest
 
 import paxos
 from nodes import DEADLINE, book
-from paxos.recipes import Effect, Lock, LockLost, Outbox, Queue, run_outbox
+from paxos.recipes import Counts, Effect, Lock, LockLost, Outbox, Queue, run_outbox
+from paxos.recipes.loop_or_thread import Runner
+from paxos.recipes.thread_pool import ThreadPool
 
 pytestmark = pytest.mark.slow
 
@@ -88,6 +90,81 @@ def test_a_renewal_waits_for_no_other_lease(node: Any) -> None:
                     assert all(renewed.acquire(timeout=DEADLINE) for _ in range(3))
         finally:
             free.set()
+
+
+@pytest.fixture
+def pool(monkeypatch: pytest.MonkeyPatch) -> ThreadPool:
+    """The pool of the recipes, without the threads of earlier tests."""
+    monkeypatch.setattr(Runner, "_pool", pool := ThreadPool())
+    return pool
+
+
+NO_THREAD = RuntimeError("can't start new thread")
+
+
+@pytest.mark.usefixtures("pool")
+@pytest.mark.parametrize("command", ["renew", "extend_job"])
+def test_a_lease_is_renewed_after_threads_have_run_out(node: Any, started: Mock, command: str) -> None:
+    execute, renewed, jobs = node.execute, threading.Semaphore(0), Queue.on(node, "q", visibility=2)
+
+    def count_renewals(call: Any, **options: Any) -> Any:
+        if f"{command}(" in repr(call):
+            renewed.release()
+        return execute(call, **options)
+
+    jobs.put(0)
+    with patch.object(node, "execute", count_renewals), Lock.on(node, "a") if command == "renew" else jobs.job():
+        started.side_effect = NO_THREAD
+        assert all(renewed.acquire(timeout=DEADLINE) for _ in range(2))
+
+
+@pytest.mark.usefixtures("pool")
+def test_a_worker_without_threads_hides_no_job(node: paxos.SyncNode, started: Mock) -> None:
+    jobs, events = Queue.on(node, "q"), node.events
+    started.side_effect = NO_THREAD
+    with patch.object(node, "events", lambda *given, **more: jobs.put(0) and events(*given, **more)):
+        with pytest.raises(RuntimeError, match="new thread"), jobs.job():
+            pytest.fail("nothing would extend this job")
+        assert jobs.counts() == Counts(ready=1)
+        assert jobs.ack(jobs.get())
+        assert jobs.get().attempt == 1
+
+
+def test_an_outbox_goes_on_when_threads_are_back(node: paxos.SyncNode, pool: ThreadPool) -> None:
+    seen, refused = queue.SimpleQueue[Effect[int]](), threading.Event()
+
+    def refuse(work: object) -> None:
+        refused.set()
+        raise NO_THREAD
+
+    node.execute(Shop.order(1))
+    threading.Thread(target=run_outbox, args=(node, Shop, seen.put), kwargs={"visibility": 1000}).start()
+    assert seen.get(timeout=DEADLINE).item == 1
+    with patch.object(pool, "run", refuse):
+        node.execute(Shop.order(2))
+        assert refused.wait(DEADLINE)
+    assert seen.get(timeout=DEADLINE).item == 2
+
+
+def test_renewals_do_not_wait_for_one_thread_start_after_the_other(pool: ThreadPool, started: Mock) -> None:
+    """A start takes long while other threads compute, because it needs the GIL twice."""
+    start, starting, free = started.side_effect, threading.Semaphore(0), threading.Event()
+
+    def start_slowly(thread: threading.Thread) -> None:
+        start(thread)
+        starting.release()
+        free.wait()
+
+    cancel = pool.later(1000, free.wait)
+    started.side_effect = start_slowly
+    with pool._lock:  # all are due at once
+        for _ in range(20):
+            pool.later(0, free.wait)
+    try:
+        assert all(starting.acquire(timeout=DEADLINE) for _ in range(4))
+    finally:
+        free.set()
+        cancel()
 
 
 FORKS = """
