@@ -29,7 +29,6 @@ another release declares. `lacked` has the fields in which the caller's class di
 cimport cython
 from cpython.dict cimport PyDict_Next
 from cpython.list cimport PyList_SetSlice
-from cpython.mem cimport PyMem_RawMalloc
 from cpython.object cimport Py_TYPE, PyObject
 from cpython.tuple cimport PyTuple_GET_ITEM
 from libc.stdint cimport uint64_t
@@ -45,7 +44,7 @@ from paxos.typed.tables._rows cimport Rows
 
 import zlib
 from functools import lru_cache, partial
-from types import GetSetDescriptorType
+from inspect import getattr_static
 from weakref import getweakrefcount
 
 from paxos.errors import VersionRefused
@@ -69,11 +68,6 @@ cdef extern from "Python.h":
     bint PyDict_CheckExact(PyObject *value)
     int PyDict_Watch(int watcher, object watched) except -1
     int PyDict_Unwatch(int watcher, PyObject *watched) except -1
-    ctypedef struct PyGetSetDef:
-        int (*set)(PyObject *target, PyObject *value, void *closure) except -1
-        void *closure
-    ctypedef struct PyGetSetDescrObject:
-        PyGetSetDef *d_getset
     PyObject *PyErr_GetRaisedException()
     void PyErr_SetRaisedException(PyObject *error)
 
@@ -94,7 +88,7 @@ cdef object MISSING = object()
 cdef bytes PENDING = b""
 
 TRANSACTIONS = {}
-#: Each watched HeldRow, by the address of its row, and by that of the row's dict.
+#: The HeldRow of each watched dict or tuple, by its address.
 cdef dict WATCHED = {}
 cdef int WATCHER = PyDict_AddWatcher(_note_change)
 
@@ -113,6 +107,7 @@ cdef class HeldRow:
     cdef bint is_mutable, is_polled     # no watcher can see the fields of a polled row, so it always lags
     cdef tuple indexed          # the values of the fields, as the indexes have them; None: as in `before`
     cdef PyObject *watched      # the dict or tuple that has the fields, while its next change makes the row lag; or NULL
+    cdef type watched_class
 
     cdef str location(self, part):
         return self.store.location(self.key) + path_to(part, self.row)
@@ -212,7 +207,7 @@ cdef class HeldRow:
             if PyDict_CheckExact(self.watched):
                 PyDict_Unwatch(WATCHER, self.watched)
             del WATCHED[<size_t>self.watched]
-            WATCHED.pop(<size_t><PyObject *>self.row, None)
+            del self.store.watched[self.key]
             self.watched = NULL
         return 0
 
@@ -228,9 +223,14 @@ cdef class HeldRow:
             return False
         if WATCHED.setdefault(<size_t><PyObject *>own, self) is not self:       # it may be under two keys for now
             return False
-        self.watched = <PyObject *>own
-        WATCHED[<size_t><PyObject *>self.row] = self
+        self.watched, self.watched_class, self.store.watched[self.key] = <PyObject *>own, type(self.row), self
         return type(own) is not dict or PyDict_Watch(WATCHER, own) == 0
+
+    cdef inline bint escapes_watcher(self) except -1:
+        """Whether the row has got another `__class__` or `__dict__`. Python reports neither."""
+        if type(self.row) is not self.watched_class:
+            return True
+        return self.watched != <PyObject *>self.row and PyObject_GenericGetDict(self.row, NULL) is not <object>self.watched
 
     cdef bint release(self) except -1:
         """Stores and forgets the row, if no code can tell. Returns whether it did."""
@@ -256,40 +256,12 @@ cdef class HeldRow:
 
 @lru_cache(maxsize=1024)
 def _can_watch(cls, tuple names):
-    """Whether the objects of a class can report each change of these attributes. Python reports no change of a slot.
-
-    A watcher reports the changes of a dict. The setters of `__dict__` and `__class__` report an assignment, which no watcher sees.
-    """
+    """Whether the objects of a class keep these attributes in a dict or a tuple. Python reports no change of a slot."""
     if issubclass(cls, dict):
         return cls is dict
-    attributes = {name: each for base in reversed(cls.__mro__) for name, each in vars(base).items()}
     if not cls.__dictoffset__:
-        return issubclass(cls, tuple) and _wrap_setter(attributes["__class__"])
-    if any([hasattr(type(attributes.get(name)), "__get__") for name in names]):
-        return False
-    return _wrap_setter(attributes["__class__"]) and _wrap_setter(attributes.get("__dict__"))
-
-
-cdef bint _wrap_setter(descriptor) except -1:
-    """Makes a built-in descriptor report assignments from now on, and returns whether it could. It behaves as before."""
-    if type(descriptor) is not GetSetDescriptorType:
-        return False
-    cdef PyGetSetDef *present = (<PyGetSetDescrObject *><PyObject *>descriptor).d_getset
-    if present.set == NULL or present.closure != NULL:
-        return present.set == _note_assignment
-    cdef PyGetSetDef *wrapper = <PyGetSetDef *>PyMem_RawMalloc(sizeof(PyGetSetDef))     # other interpreters share `present`
-    if wrapper == NULL:
-        raise MemoryError
-    wrapper[0] = present[0]
-    wrapper.set, wrapper.closure = _note_assignment, present
-    (<PyGetSetDescrObject *><PyObject *>descriptor).d_getset = wrapper
-    return True
-
-
-cdef int _note_assignment(PyObject *target, PyObject *value, void *wrapped) except -1:
-    if WATCHED and (held := WATCHED.get(<size_t>target)) is not None:
-        (<HeldRow>held).lag()
-    return (<PyGetSetDef *>wrapped).set(target, value, NULL)
+        return issubclass(cls, tuple)
+    return not any([hasattr(type(getattr_static(cls, name, None)), "__get__") for name in names])
 
 
 cdef int _note_change(PyDict_WatchEvent event, PyObject *watched, PyObject *key, PyObject *value) except -1:
@@ -464,6 +436,7 @@ cdef class RowStore:
     cdef list followed          # the TrackedRows of the keepers, once they have been told of changes; or None
     cdef dict held              # by the encoded key
     cdef dict lagging           # a part of `held`; None: any of them may lag
+    cdef dict watched           # the part of `held` that waits for a watcher
     cdef Rows original          # the rows as they were at the beginning; None until a changed row is released
     cdef Rows added             # for each key that was added during a loop: the value of `additions` then; or None
     cdef set deleted            # the keys whose rows were deleted, if rows may have hidden values; or None
@@ -471,7 +444,7 @@ cdef class RowStore:
 
     def __init__(self, TableTransaction transaction not None, name, str stored_name, key_type, str key_text, shape, specs):
         self.transaction, self.name, self.key_type, self.key_text = transaction, name, key_type, key_text
-        self.codec, self.moved = transaction.codec, {}
+        self.codec, self.moved, self.watched = transaction.codec, {}, {}
         self.rows, self.held, self.has_datetimes, self.shape = Rows(), {}, has_datetimes(key_type), shape
         self.weight = zlib.crc32(stored_name.encode()) | 1
         self.specs, self.indexes, self.fields = {each.name: each for each in specs}, [], ()
@@ -771,6 +744,8 @@ cdef class RowStore:
         cdef HeldRow held
         if self.lagging is None and (len(self.held) > FEW_ROWS or self.transaction.least_allowance < 0):
             self.lagging = self.held.copy()
+        for held in [each for each in self.watched.values() if (<HeldRow>each).escapes_watcher()]:
+            held.lag()
         for held in [*(self.held if self.lagging is None else self.lagging).values()]:
             held.reindex(held.moves())
             if self.lagging is not None and held.watch():
