@@ -20,6 +20,8 @@ from paxos.typed.codec.leaves import zone_bytes, zone_from
 
 cdef extern from "Python.h":
     object PyType_GenericAlloc(PyTypeObject *cls, Py_ssize_t items)
+    object PyLong_FromUnsignedNativeBytes(const void *data, size_t size, int flags)
+    int Py_ASNATIVEBYTES_BIG_ENDIAN
 
 cdef enum:
     DECIMAL, ID, DATETIME, DATE     # the first codes of LEAVES
@@ -28,7 +30,7 @@ cdef enum:
     DATE_BYTES = 4
 
 dt.import_datetime()
-cdef object Decimal = decimal.Decimal, UUID = uuid.UUID, int_from_bytes = int.from_bytes
+cdef object Decimal = decimal.Decimal, UUID = uuid.UUID
 cdef tuple LEAVES = leaves.LEAVES
 cdef tuple SAFETY = (uuid.SafeUUID.unknown, uuid.SafeUUID.safe, uuid.SafeUUID.unsafe)
 cdef Cache zones = Cache()          # the bytes of each zone, and the reverse
@@ -77,7 +79,7 @@ cdef object decode_leaf(int code, const uint8_t *at, Py_ssize_t size):
         if size != ID_BYTES + 1:
             return UUID(bytes=b"", is_safe=SAFETY[(<bytes>at[:size]).__getitem__(-1)])      # raises the error
         value = PyType_GenericAlloc(<PyTypeObject *>UUID, 0)
-        PyObject_GenericSetAttr(value, "int", int_from_bytes(at[:ID_BYTES]))
+        PyObject_GenericSetAttr(value, "int", PyLong_FromUnsignedNativeBytes(at, ID_BYTES, Py_ASNATIVEBYTES_BIG_ENDIAN))
         PyObject_GenericSetAttr(value, "is_safe", SAFETY[at[ID_BYTES]])
         return value
     if code == DATE:

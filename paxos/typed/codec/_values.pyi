@@ -94,7 +94,7 @@ class Codec:
     def decode_row(self, data: bytes, objects: list[Any] | None = None, wanted: frozenset[str] | None = None) -> Any:
         """Appends each object, member and class in the row to ``objects``, except those in hidden fields.
 
-        A repeated part adds None, because it may come from a hidden field. The row may lack the fields after the ``wanted`` ones.
+        A repeated part adds None, because it may come from a hidden field. The row may lack all fields but the ``wanted`` ones.
         """
 
     def check_default(self, data: bytes) -> None:

@@ -1340,6 +1340,8 @@ cdef class Reader:
         cdef list values
         if layout.positions is None:
             for index in range(len(layout.names)):
+                if left and layout.defaults[index] is None and layout.names[index] not in self.wanted and self.skips_single():
+                    continue
                 value = self.field(layout, index, depth, written)
                 if value is not ABSENT:
                     _set(target, own, layout.names[index], layout.setters[index], value)
@@ -1363,6 +1365,18 @@ cdef class Reader:
         if layout.adapt is not None:
             self.adapt(layout, (target,), depth)
         return 0
+
+    cdef bint skips_single(self) except -1:
+        """Skips the next value if it is a text, bytes or a leaf. No other part of a row can refer to those."""
+        cdef int tag = self.at[0] if self.at < self.end else NONE
+        if tag not in (STR, BYTES, LEAF):
+            return False
+        self.at += 1
+        if tag == LEAF:
+            self.byte()
+        cdef Py_ssize_t size = self.length()
+        self.at += size
+        return True
 
     @cython.boundscheck(False)
     cdef inline bint is_omitted(self, Layout layout, Py_ssize_t index) except -1:

@@ -254,6 +254,9 @@ def test_an_index_may_be_larger_than_a_write_set(monkeypatch: pytest.MonkeyPatch
 @pytest.mark.parametrize(
     ("hint", "value"),
     [
+        ("str", "'ä' * 200"),
+        ("bytes", "b''"),
+        ("complex", "9j"),
         ("Part", "Part(9, 9)"),
         ("frozenset[Part]", "frozenset([Part(9, 9)])"),
         ("list[Any]", "functools.reduce(lambda inner, _: [inner], range(150), [Part(9, 9)])"),
