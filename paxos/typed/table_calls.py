@@ -9,7 +9,7 @@ returns a checksum with each row, and a change names the checksum that it expect
 
 from collections.abc import Callable, Iterator
 from datetime import datetime
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from hashlib import blake2b
 from typing import Any, Final
 
@@ -26,7 +26,7 @@ from paxos.typed.codec.texts import path_text, with_class
 from paxos.typed.commands import CommandMethod, QueryMethod
 from paxos.typed.declarations import rules_of
 from paxos.typed.methods import Method, Signature
-from paxos.typed.tables._keys import decode_key
+from paxos.typed.tables._keys import decode_key, has_datetimes
 from paxos.typed.tables._rows import Rows
 from paxos.typed.tables._transaction import TRANSACTIONS, store_of
 from paxos.typed.tables.attributes import is_absent
@@ -114,9 +114,6 @@ class _Table:
     def stored(self, key: object) -> bytes | None:
         return self.store.rows.get(self.encoded(key))
 
-    def is_vacant(self, key: object) -> bool:
-        return key not in self.rows
-
     def sorted_by(self, index: str) -> Any:
         """Returns an index of the table, or for "" the table itself."""
         if index and index not in self.store.specs:
@@ -143,9 +140,13 @@ class _Table:
             return key[-1]
         return decode_key(self.store.key_type, self._holders(index, (key,) if spec.has_bare_keys else key)[0])
 
+    @cached_property
+    def _colliding(self) -> list[IndexSpec]:
+        return [each for each in self.store.specs.values() if each.unique or any(map(has_datetimes, each.key_type))]
+
     def collision(self, key: object, row: object) -> str:
         """Says why an index cannot have this row beside the others, or returns ""."""
-        for spec in self.store.specs.values():
+        for spec in self._colliding:
             values = spec.values_in(row)
             if spec.unique and None in values:
                 continue
@@ -187,7 +188,7 @@ class _Attribute:
     def why_unreadable(self, key: object) -> str:
         return "" if self._name in vars(self._machine) else self._transaction.unreadable.get(self._name, "")
 
-    def is_vacant(self, key: object) -> bool:
+    def is_vacant(self) -> bool:
         return is_absent(stored_name(self._owner, self._name), _assigned(self._machine))
 
     def get(self, key: object) -> object:
@@ -323,10 +324,11 @@ def load(
     part, new, replaced = _part(machine, table, to_change=True), list[Any](), list[Any]()
     for position, (key, value) in enumerate(rows):
         try:
-            is_readable = part.stored(key) is not None and not part.why_unreadable(key)
-            if is_readable and _are_equal(machine, part.get(key), value):
+            data = part.stored(key)
+            if data is not None and not part.why_unreadable(key) and _are_equal(machine, part.get(key), value):
                 continue
-            is_new, problem = part.is_vacant(key), part.collision(key, value)
+            is_new = data is None if isinstance(part, _Table) else part.is_vacant()
+            problem = part.collision(key, value)
         except _MISTAKES as error:
             return 0, 0, 0, (position, str(error))
         if problem or not (is_new or overwrite):

@@ -3,6 +3,7 @@
 import base64
 import cmath
 import contextlib
+import functools
 import re
 from collections.abc import Callable, Mapping
 from datetime import UTC, date, datetime, time, timedelta
@@ -50,6 +51,7 @@ FITS_ITS_TEXT: Final[dict[type, Callable[[Any], bool]]] = {
 }
 
 
+@functools.lru_cache(maxsize=1024)
 def has_text(name: str) -> bool:
     """Whether the class with this name is written as a text."""
     return name in _PARSERS or (name.startswith(("pydantic.", "pydantic_core.")) and name.endswith(("Url", "Dsn")))

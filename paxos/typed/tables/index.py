@@ -84,7 +84,7 @@ class IndexSpec(NamedTuple):
         return self.unique and len(self.fields) == 1
 
     def values_in(self, row: object) -> tuple[object, ...]:
-        return tuple(row.get(name) if type(row) is dict else getattr(row, name, None) for name in self.fields)
+        return tuple([row.get(name) if type(row) is dict else getattr(row, name, None) for name in self.fields])
 
     def key_of(self, values: tuple[object, ...]) -> object:
         """Returns the key of a unique index for the values of its fields."""
