@@ -9,7 +9,9 @@ The type of an error tells whether the proposal was executed:
 """
 
 import shlex
+import sys
 import threading
+import traceback
 from collections.abc import Sequence
 from typing import Self
 
@@ -398,3 +400,13 @@ def listed(texts: Sequence[str], separator: str = ", ") -> str:
     """Joins texts for a message. After ten texts it adds "and N more", because a long list would bury the advice."""
     more = [f"and {len(texts) - 10} more"] if len(texts) > 10 else []
     return separator.join([*texts[:10], *more])
+
+
+def raised_at(error: BaseException) -> str:
+    """Formats an exception of the user's code, with its last location in that code. The tools print no traceback."""
+    text = "\n".join([error_repr(error), *getattr(error, "__notes__", ())])
+    for frame, line in reversed(list(traceback.walk_tb(error.__traceback__))):
+        package = str(frame.f_globals.get("__name__")).partition(".")[0]
+        if package != "paxos" and package not in sys.stdlib_module_names:
+            return f"{text} at {frame.f_code.co_filename}:{line}"
+    return text

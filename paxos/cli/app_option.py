@@ -12,7 +12,8 @@ import click
 
 from paxos import StateMachine
 from paxos.cli.params import parsed
-from paxos.offline.replay import raised_at
+from paxos.cli.run_settings import RunSettings
+from paxos.errors import raised_at
 
 revision_option = click.option(
     "--results-revision", type=click.IntRange(0, 2**32 - 1),
@@ -49,6 +50,17 @@ def load_app(text: str) -> Any:
         except TypeError as error:
             raise ValueError(f"{text}: {error}. Name a function without arguments that makes the object") from None
     return found
+
+
+def load_apps(settings: RunSettings, here_first: bool = False) -> dict[str, Any]:
+    """Imports the user's code, and returns the arguments ``state_machine`` and ``kinds``. Raises ValueError.
+
+    With ``here_first``, code in the current folder shadows the deployed code in the settings folder.
+    """
+    if settings.folder is not None:
+        sys.path[:0] = [os.getcwd(), str(settings.folder)] if here_first else [str(settings.folder), os.getcwd()]
+    kinds = {kind: load_app(name) for kind, name in settings.kinds.items()}
+    return {"state_machine": load_app(settings.state_machine) if settings.state_machine else None, "kinds": kinds}
 
 
 def _load(ctx: click.Context, param: click.Parameter, text: str | None) -> object:

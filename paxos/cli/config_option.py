@@ -12,6 +12,7 @@ import click
 
 from paxos import ConfigError
 from paxos.cli import run_settings
+from paxos.cli.app_option import load_apps
 
 
 def config_options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -79,16 +80,16 @@ def data_directory(given: Path | None) -> Path:
 
 def app_of(kind: str, required: bool = True, here_first: bool = False) -> Any:
     """Returns the class that ``paxos run`` uses for groups of this kind, or None. The kind of the first group is ``""``."""
-    from paxos.cli.run import import_machines  # most commands need not load SQLite and the Redis service
-
     meta = click.get_current_context().meta
     try:
-        machines = meta["machines"] = meta.get("machines") or import_machines(
-            settings("state_machine", "kinds"), here_first
-        )
+        apps = meta["apps"] = meta.get("apps") or load_apps(settings("state_machine", "kinds"), here_first)
     except ValueError as error:
         raise click.UsageError(str(error)) from None
-    app = machines["kinds"].get(kind) if kind else machines["state_machine"]
+    if kind in (run_settings.SQL, run_settings.REDIS):
+        from paxos.cli.run import BUILT_IN_KINDS  # most commands need not load SQLite and the Redis service
+
+        return BUILT_IN_KINDS[kind]
+    app = apps["kinds"].get(kind) if kind else apps["state_machine"]
     if app is None and required:
         key = f"kinds.{kind}" if kind else "state_machine. For a named group, add --group NAME"
         raise click.UsageError(f"give --app MODULE:CLASS, or -c FILE with the setting {key}")

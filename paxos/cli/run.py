@@ -4,8 +4,6 @@ import asyncio
 import contextlib
 import functools
 import logging
-import os
-import sys
 from pathlib import Path
 from typing import Any, Final
 
@@ -13,7 +11,7 @@ import click
 
 import paxos.sql
 from paxos.cli import run_redis_port
-from paxos.cli.app_option import load_app
+from paxos.cli.app_option import load_apps
 from paxos.cli.run_process import WATCH_EVERY_SECONDS, Say, keep_running, opened, raise_file_limit, run, until
 from paxos.cli.run_settings import REDIS, SQL, RunSettings, settings_options
 from paxos.cli.run_systemd import notify_started
@@ -30,21 +28,13 @@ logger = logging.getLogger("paxos")
 _RETRY_SECONDS: Final = 0.1
 _WARN_EVERY_SECONDS: Final = 10.0
 _READY: Final = "is ready"
+BUILT_IN_KINDS: Final = {SQL: paxos.sql.Database, REDIS: KvStateMachine}
 
 
-def import_machines(settings: RunSettings, here_first: bool = False) -> dict[str, Any]:
-    """Imports the user's code, and returns the arguments ``state_machine`` and ``kinds``. Raises ValueError.
-
-    Every node registers the SQL and Redis kinds, because another node may create a group of either kind. With ``here_first``,
-    code in the current folder shadows the deployed code in the settings folder.
-    """
-    if settings.folder is not None:
-        sys.path[:0] = [os.getcwd(), str(settings.folder)] if here_first else [str(settings.folder), os.getcwd()]
-    kinds = {kind: load_app(name) for kind, name in settings.kinds.items()}
-    return {
-        "state_machine": load_app(settings.state_machine) if settings.state_machine else None,
-        "kinds": {SQL: paxos.sql.Database, REDIS: KvStateMachine, **kinds},
-    }
+def import_machines(settings: RunSettings) -> dict[str, Any]:
+    """Like :func:`load_apps`. Every node also gets the built-in kinds, because another node may create a group of them."""
+    apps = load_apps(settings)
+    return apps | {"kinds": BUILT_IN_KINDS | apps["kinds"]}
 
 
 async def serve(settings: RunSettings, machines: dict[str, Any], say: Say, stop: asyncio.Event) -> None:

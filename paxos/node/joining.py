@@ -24,14 +24,13 @@ from concurrent.futures import CancelledError
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from paxos.alarm import text_of_peer
 from paxos.config import Options, address_text, parse_address, reachable_from
 from paxos.errors import ChangeRefused, ConfigError, StorageError, WrongDirectory
-from paxos.group.group_runtime import GroupRuntime
 from paxos.group.members.member_table import Members, MembershipTable, member_address
 from paxos.group.tasks.messages import Addresses, AskAddresses, JoinAnswer, decode
 from paxos.group.tasks.runner import Signal
@@ -40,10 +39,13 @@ from paxos.logger import logger
 from paxos.native.engine.known_members import cluster_token_of, copy_in, newest, owner_of
 from paxos.native.log._data_dir import DataDir, sync_directory
 from paxos.native.log.disk_formats import check_version
-from paxos.native.network._engine import Engine
 from paxos.native.network.credentials import Credentials, Sources
 from paxos.old_formats import OLDEST_JOINED_VERSION, with_cluster_token
 from paxos.syscalls import sync_all
+
+if TYPE_CHECKING:  # the tools import this module, and need no running group
+    from paxos.group.group_runtime import GroupRuntime
+    from paxos.native.network._engine import Engine
 
 #: The connect timeout and the response timeout, in seconds. A member closes the connection after 5 s.
 CONNECT_SECONDS: Final = 2.0

@@ -9,9 +9,7 @@ without that class. ``skips`` are the chosen values that an operator has told al
 """
 
 import difflib
-import sys
 import tempfile
-import traceback
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Container, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
@@ -26,8 +24,8 @@ from paxos.errors import (
     StateMachineFailed,
     StorageError,
     UnknownGroup,
-    error_repr,
     group_title,
+    raised_at,
 )
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore, Manifest
 from paxos.group.checkpoints.chosen import ChosenLog, usable_checkpoints
@@ -78,16 +76,6 @@ def _users_code(error_type: type[PaxosError], failure: str, advice: str = "") ->
         if isinstance(error, SystemExit) and isinstance(error.code, int) and error.code > 128:  # from a signal
             raise
         raise error_type(f"{failure}: {raised_at(error)}{advice}") from error
-
-
-def raised_at(error: BaseException) -> str:
-    """Formats an exception of the user's code, with its last location in that code. The tools print no traceback."""
-    text = "\n".join([error_repr(error), *getattr(error, "__notes__", ())])
-    for frame, line in reversed(list(traceback.walk_tb(error.__traceback__))):
-        package = str(frame.f_globals.get("__name__")).partition(".")[0]
-        if package != "paxos" and package not in sys.stdlib_module_names:
-            return f"{text} at {frame.f_code.co_filename}:{line}"
-    return text
 
 
 class OfflineReplica:

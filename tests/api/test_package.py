@@ -86,6 +86,18 @@ def test_a_node_loads_no_client_and_no_server() -> None:
     assert not {"paxos.api.client", "paxos.remote.metrics", "paxos.offline", "hiredis", *UNUSED} & loaded
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("command", ["export", "backup", "import", "status"])
+def test_a_tool_loads_no_running_group(command: str) -> None:
+    loaded = loaded_by(f"__import__('paxos.cli.{command}')")
+    assert not {"paxos.group.group_runtime", "paxos.native.engine._node_engine", "paxos.sql", "paxos.kv"} & loaded
+
+
+@pytest.mark.long
+def test_paxos_run_loads_no_tools() -> None:
+    assert "paxos.offline" not in loaded_by("import paxos.cli.run")
+
+
 SERVED = """
 import os, paxos
 class Counter(paxos.Replicated):

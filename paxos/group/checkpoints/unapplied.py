@@ -29,16 +29,18 @@ import struct
 from collections.abc import Callable, Generator, Iterator, Mapping
 from contextlib import closing, contextmanager
 from functools import partial
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from paxos.alarm import Alarms
 from paxos.errors import CorruptCheckpoint, StorageError
 from paxos.group.system.answers import Runs
 from paxos.group.tasks.background import Background
 from paxos.logger import logger
-from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.log._python_files import Files, OpenFile
 from paxos.native.protocol._codec import checksum
+
+if TYPE_CHECKING:  # the tools import this module, and need no running group
+    from paxos.native.engine._node_engine import GroupEngine
 
 _BLOCK: Final = struct.Struct("<II")  # size and checksum of the rest
 _HEAD: Final = struct.Struct("<QQ16s")  # first instance, end, incarnation

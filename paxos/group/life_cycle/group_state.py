@@ -9,7 +9,7 @@ The *first group* holds the cluster's metadata, including the *table of groups*.
 
 import enum
 from collections.abc import Callable, Collection
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from paxos.errors import (
     ConfigError,
@@ -25,7 +25,9 @@ from paxos.errors import (
     no_cluster_advice,
 )
 from paxos.group.members.member_table import MembershipTable
-from paxos.native.engine._node_engine import GroupEngine
+
+if TYPE_CHECKING:  # the tools import this module, and need no running group
+    from paxos.native.engine._node_engine import GroupEngine
 
 
 class State(enum.Enum):

@@ -8,7 +8,7 @@ A new leader writes its *leadership* into the log: its node id, with a version t
 
 import threading
 from collections.abc import Callable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
@@ -16,8 +16,10 @@ from paxos.alarm import Alarms
 from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError, no_cluster_advice
 from paxos.group.tasks.completion import Completion, complete, complete_with
 from paxos.group.tasks.subscriptions import Subscriptions
-from paxos.native.engine._node_engine import NodeEngine
 from paxos.status import Leader as Leader
+
+if TYPE_CHECKING:  # the tools import this module, and need no running group
+    from paxos.native.engine._node_engine import NodeEngine
 
 LEASE_MAX_SECONDS: Final = 60.0  # maximum length of a lease in seconds; the core refuses longer leases
 #: The flag in a ``lease_ns`` which says that the voters share the lease, and the format of the cluster that it needs (rule 96).

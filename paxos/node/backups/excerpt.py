@@ -13,7 +13,7 @@ from concurrent import futures
 from contextlib import ExitStack, suppress
 from itertools import islice
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -21,13 +21,15 @@ from paxos.errors import CorruptCheckpoint, NotAvailable, StorageError, group_ti
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore, Manifest
 from paxos.group.checkpoints.chosen import ChosenLog, usable_checkpoints
 from paxos.group.checkpoints.snapshot import position_of
-from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.agreed import wall_of
 from paxos.group.system.answers import Runs
 from paxos.group.system.group_table import GroupRow
 from paxos.group.system.recorded_schemas import RecordedSchemas
 from paxos.group.system.skip_list import SkipList, ValueId
-from paxos.node.cluster.groups import Groups
+
+if TYPE_CHECKING:  # the tools import this module, and need no running group
+    from paxos.group.group_runtime import GroupRuntime
+    from paxos.node.cluster.groups import Groups
 
 #: The thread shares the GIL with the node. So after WORK_SECONDS of processor time, it sleeps REST_FACTOR times as long.
 WORK_SECONDS, REST_FACTOR = 0.001, 9

@@ -14,12 +14,11 @@ A *tail* is the :class:`Check` with the checksums of the last instances of one g
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from paxos.errors import Diverged
-from paxos.group.group_runtime import GroupRuntime
 from paxos.group.life_cycle.group_state import StateChange
 from paxos.group.system.records import NO_STATE, Check
 from paxos.group.tasks.background import Background, Serial
@@ -27,6 +26,9 @@ from paxos.logger import logger
 from paxos.native.log import quarantine_mark
 from paxos.native.log._python_files import Files
 from paxos.native.protocol._codec import checksum
+
+if TYPE_CHECKING:  # the tools import this module, and need no running group
+    from paxos.group.group_runtime import GroupRuntime
 
 FILE: Final = "shutdown_checksums"
 RECENT: Final = "shutdown_checksums.recent"

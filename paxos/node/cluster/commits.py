@@ -1,12 +1,14 @@
 """Proposes the records of an operator's call in the first group, until their outcome is known."""
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from paxos.errors import NotAvailable, OutcomeUnknown, Overloaded, PaxosError
-from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.records import EMPTY
 from paxos.group.tasks.retry import Retry
 from paxos.group.tasks.runner import Tasks
+
+if TYPE_CHECKING:  # the tools import this module, and need no running group
+    from paxos.group.group_runtime import GroupRuntime
 
 
 async def commit(first: GroupRuntime, tasks: Tasks, record: bytes, retry: Retry, *, repeatable: bool) -> Any:

@@ -11,12 +11,8 @@ those for bytes: see :mod:`paxos.group.system.replication` and :mod:`paxos.group
 
 import decimal
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
-from paxos.group.applying.applier import Applier
-from paxos.group.calls._run_queue import RunQueue
-from paxos.group.calls.proposals import Proposals
-from paxos.group.group_runtime import GroupRuntime
 from paxos.group.leader_work import LeaderWork
 from paxos.group.system.group_table import GroupTable
 from paxos.group.system.recorded_schemas import RecordedSchemas
@@ -26,9 +22,15 @@ from paxos.group.tasks.messages import AskUnused
 from paxos.group.tasks.retry import Retry
 from paxos.group.tasks.runner import Future, Tasks
 from paxos.machine.statemachine import StateMachine, extension_of
-from paxos.native.engine._node_engine import GroupEngine
 from paxos.node.cluster.commits import commit
 from paxos.status import Leader, UnusedData
+
+if TYPE_CHECKING:  # the tools import this module, and need no running group
+    from paxos.group.applying.applier import Applier
+    from paxos.group.calls._run_queue import RunQueue
+    from paxos.group.calls.proposals import Proposals
+    from paxos.group.group_runtime import GroupRuntime
+    from paxos.native.engine._node_engine import GroupEngine
 
 # -- what typed/ offers
 

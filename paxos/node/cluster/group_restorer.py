@@ -15,13 +15,12 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from paxos.errors import ChangeRefused, ConfigError, NotAvailable, OutcomeUnknown, StorageError
 from paxos.group.checkpoints.checkpoint_store import CheckpointReceiver, Manifest
-from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.group_names import checked_name, format_for, needs_upgrade
 from paxos.group.system.group_table import GroupRow
 from paxos.group.system.recorded_schemas import NO_SCHEMAS, RecordedSchemas
@@ -29,8 +28,11 @@ from paxos.group.system.records import EMPTY, EndRestore
 from paxos.group.system.version_table import VersionTable
 from paxos.group.tasks.runner import Future, Tasks
 from paxos.machine.statemachine import unwrapped
-from paxos.node.cluster.groups import Groups
-from paxos.node.cluster.versions import Versions
+
+if TYPE_CHECKING:  # the tools import this module, and need no running group
+    from paxos.group.group_runtime import GroupRuntime
+    from paxos.node.cluster.groups import Groups
+    from paxos.node.cluster.versions import Versions
 
 #: The instance of an initial checkpoint is a multiple of this number.
 STRIDE_INSTANCES: Final = 10**9
