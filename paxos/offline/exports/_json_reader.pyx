@@ -100,7 +100,8 @@ cdef class JsonReader:
 
     cdef _object(self, data, text):
         self._path = []
-        return self._with_classes(self._read(data, self.types.hint(text)))
+        value = self._read(data, self.types.hint(text))
+        return value if type(value) is int or type(value) is str else self._with_classes(value)
 
     cdef _with_classes(self, value):
         return self._codec.decode_row(self._bare.encode_row(value))
