@@ -12,6 +12,7 @@ import paxos
 from paxos.group.calls.admission_queue import Priority
 from paxos.group.tasks.runner import Future
 from paxos.node.calls.attempts import NodeWrite
+from paxos.node.calls.execute import Sender
 from paxos.recipes import Lock, LockLost, Queue, run_on_leader
 from paxos.testing import SimCluster
 
@@ -148,6 +149,7 @@ def delay_old_writes(seconds: float, monkeypatch: pytest.MonkeyPatch) -> None:
         return answer
 
     monkeypatch.setattr(NodeWrite, "propose", slowly)
+    monkeypatch.setattr(Sender, "attempt_list", lambda *_: False)  # the compiled first attempt would pass by `slowly`
 
 
 async def strand(caller: Any, seconds: float, monkeypatch: pytest.MonkeyPatch) -> None:
