@@ -220,6 +220,14 @@ READING: Final[tuple[Mutant, ...]] = (
         "        while self._ready:\n",
     ),
     Mutant(
+        "barrier-before-it-is-applied",
+        "20: a node answers a read without queries, although it has not applied enough",
+        "group/calls/_reads.pyx:answer",
+        " and self._barriers[0][1] <= self.known()",
+        "",
+        hunt="test group/calls/test_read_slices.py::test_a_read_without_queries_waits_until_its_node_has_caught_up",
+    ),
+    Mutant(
         "read-joins-a-question-in-flight",
         "20: a read is answered together with a question that was sent before the read arrived",
         "group/calls/_reads.pyx:add",

@@ -90,6 +90,8 @@ class WaitingReads(QueuedWork):
     #: The reads that wait until this node has applied all instances below their read index. Each entry is (time of the
     #: question, read index, reads). Groups share one object while it is empty, so replace an empty queue before you add to it.
     _ready: deque[tuple[int, int, deque[Read]]]
+    #: Like ``_ready``, for the linearizable reads without queries. Each entry has one read.
+    _barriers: deque[tuple[int, int, deque[Read]]]
     #: The stale reads, which the present state can answer. A paused read is the first of them.
     _now: deque[Read]
     _waiting: int
@@ -113,8 +115,8 @@ class WaitingReads(QueuedWork):
     ) -> None: ...
     @property
     def _callers(self) -> Callers: ...
-    def _note_index(self, reads: list[Read]) -> None:
-        """Gives ``reads`` the times of the newest read index."""
+    def _note_index(self, asked_at: int, index: int, reads: list[Read]) -> None:
+        """Lets ``reads`` wait for their read index, and gives them its times. The caller must hold the lock."""
     @property
     def answered(self) -> int:
         """The number of queries that were answered so far."""

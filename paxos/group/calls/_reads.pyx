@@ -3,6 +3,7 @@
 
     linearizable:   _new --> _asked --------------------> _ready ------------------------> answered
                              waits for the read index     waits until `known()` reaches it
+    without queries: the same, but in _barriers, so that they wait for no query
     by lease:                                             _ready
     stale:          _now: any state will do. A read that has used up its time slice is *paused*, and waits here, too.
 
@@ -98,7 +99,7 @@ cdef class WaitingReads(QueuedWork):
 
     cdef readonly object _engine, _state, _lock
     cdef public list _new, _asked
-    cdef public object _ready, _now, _timer_at
+    cdef public object _ready, _barriers, _now, _timer_at
     cdef public Py_ssize_t _waiting
     cdef readonly int64_t answered
     cdef readonly Callers _callers
@@ -119,7 +120,7 @@ cdef class WaitingReads(QueuedWork):
         self._lock = threading.Lock()
         self.acquire, self.release = self._lock.acquire, self._lock.release     # `with` takes twice as long
         self._new, self._asked = [], []
-        self._ready = self._now = NO_READS
+        self._ready = self._barriers = self._now = NO_READS
         self.slice_ns = SLICE_NS
 
     def submit(self, completion, queries, bint single, machine, consistency, max_staleness, timeout, bint at_once=False,
@@ -190,14 +191,22 @@ cdef class WaitingReads(QueuedWork):
     cdef refusal(self, machine):
         return None if self._state.serves and machine in self.machines else self._state.refusal(machine, "read")
 
-    def _note_index(self, list reads):
+    def _note_index(self, asked_at, index, list reads):
         cdef Read read
+        ready = deque()
         for read in reads:
             read.moment, read.taken = self._callers.read_moment, self._callers.read_taken
+            if read.queries:
+                ready.append(read)
+            else:
+                self._barriers = self._barriers or deque()
+                self._barriers.append((asked_at, index, deque((read,))))
         self._callers.read_moment = 0
+        self._ready = self._ready or deque()
+        self._ready.append((asked_at, index, ready))
 
     def ready(self):
-        return bool(self._now or self._ready)
+        return bool(self._now or self._ready or self._barriers)
 
     def paused(self):
         if self._now and (<Read>self._now[0]).progress is not None:
@@ -208,7 +217,7 @@ cdef class WaitingReads(QueuedWork):
         if self.has_turn or not (self.is_queued or self.run_queue.has_many_queries):
             self.has_turn = False
             WaitingReads.answer(self)
-        elif self._now or self._ready:
+        elif self.ready():
             self.run_queue.add(self, False)
             if self._now:
                 self.watch_deadlines()
@@ -223,6 +232,9 @@ cdef class WaitingReads(QueuedWork):
         cdef int64_t last = self.answered + READS_AT_ONCE
         cdef Wakeups wakeups = None
         self.spent, self.must_yield = 0, False
+        while self._barriers and self._barriers[0][1] <= self.known() and not self.must_yield:
+            wakeups = self.take(self._barriers[0][2], wakeups)
+            self._barriers.popleft()
         if self._now and (paused := self.paused()) is not None:
             if self._resume(paused):
                 # Writes may wait for this read. So it gets as much time as others have just taken, up to a write set's slice.

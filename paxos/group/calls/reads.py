@@ -15,6 +15,8 @@ seem newer than it is.
 
 A read moves from ``_new`` to ``_asked``, as (time, token, reads), and then to ``_ready``, as (time, read index, reads). Stale
 reads wait in ``_now``. The compiled base class in _reads.pyx takes them from the last two queues.
+A *barrier* is a linearizable read without queries. It passes the other reads in ``_barriers``, because a subscription begins with
+one, and the writes and lock renewals of its client wait for that.
 
 The queries of a group run in time slices, so that other groups go on. A read that has queries left at the end of a slice is
 *paused*. The answers of ``read_many`` must come from one state. So its group holds back chosen instances meanwhile, within
@@ -147,9 +149,7 @@ class Reads(WaitingReads):
             while self._asked and self._asked[0][1] <= token:
                 asked_at, _, reads = self._asked[0]
                 self._gap = (self._engine.now() - asked_at) // PIPELINED_REQUESTS
-                self._note_index(reads)
-                self._ready = self._ready or deque()
-                self._ready.append((asked_at, index, deque(reads)))
+                self._note_index(asked_at, index, reads)
                 del self._asked[0]
             if self._new:
                 self._ask_soon()
@@ -162,8 +162,8 @@ class Reads(WaitingReads):
             self._engine.poke()
 
     def index(self) -> int:
-        """Returns the read index of the linearizable read that is being answered."""
-        return self._ready[0][1]
+        """Returns the read index of the barrier that is being answered."""
+        return self._barriers[0][1]
 
     # -- a paused read
 
@@ -216,7 +216,7 @@ class Reads(WaitingReads):
 
     def _non_stale_reads(self) -> list[Read]:
         """Returns the reads that wait for the leader, or for chosen values. The caller must hold the lock."""
-        return [*self._new, *(read for queue in (self._asked, self._ready) for _, _, reads in queue for read in reads)]
+        return [*self._new, *(read for _, _, reads in (*self._asked, *self._ready, *self._barriers) for read in reads)]
 
     def _expire(self, timer: int) -> None:
         """Ends the reads whose deadline has passed, forgets cancelled ones, and sets the timer for the next deadline."""
@@ -238,8 +238,10 @@ class Reads(WaitingReads):
             self._asked = [(at, token, left) for at, token, reads in self._asked if (left := keep_live(reads))]
             if self._new:
                 self._ask_soon()
-            ready = [(at, index, deque(keep_live(list(reads)))) for at, index, reads in self._ready]
-            self._ready = deque(entry for entry in ready if entry[2])
+            self._ready, self._barriers = (
+                deque((at, index, deque(left)) for at, index, reads in queue if (left := keep_live(list(reads))))
+                for queue in (self._ready, self._barriers)
+            )
             self._waiting -= len(late)
             left = [*self._now, *self._non_stale_reads()]
             self._timer_at = None
@@ -285,6 +287,7 @@ class Reads(WaitingReads):
             self._now.clear()
             self._new, self._asked = [], []
             self._ready.clear()
+            self._barriers.clear()
             self._waiting = 0
         for read in waiting:
             error = self._state.refusal(read.machine, "read")

@@ -1,6 +1,7 @@
 """Queries run in time slices (rule 20). A slice of 0 ns has room for one query, so no test depends on a clock."""
 
 import asyncio
+import contextlib
 from collections.abc import Iterator, Sequence
 from typing import Any
 
@@ -310,4 +311,40 @@ def test_a_turn_of_the_queries_waits_for_apply_on_its_own_thread() -> None:
 
     with SimCluster(Watched, seed=1) as cluster:
         applier = cluster.node(1)._calls.group.applier
+        cluster.run(story())
+
+
+@pytest.mark.parametrize("at_leader", [True, False], ids=["leader", "follower"])
+def test_a_subscription_and_the_write_behind_it_wait_for_no_queue_of_queries(at_leader: bool) -> None:
+    """That write may be the renewal of a lock."""
+
+    async def story() -> None:
+        await cluster.settle()
+        leader = (await cluster.node(1).leader()).node_id
+        client = await cluster.connect(own := leader if at_leader else leader % 3 + 1)
+        reads = [asyncio.ensure_future(cluster.node(own).read(SlowTyped.get(), timeout=60)) for _ in range(100)]
+        await reads[0]
+        with contextlib.closing(client.events()):
+            await client.execute(SlowTyped.add(), timeout=60)
+        assert sum(each.done() for each in reads) < 50
+        await asyncio.gather(*reads)
+
+    with SimCluster(SlowTyped, seed=1) as cluster:
+        cluster.run(story())
+
+
+def test_a_read_without_queries_waits_until_its_node_has_caught_up() -> None:
+    async def story() -> None:
+        await cluster.settle()
+        leader = (await cluster.node(1).leader()).node_id
+        away = leader % 3 + 1
+        for total in range(20, 101, 20):
+            cluster.partition([away], [leader, away % 3 + 1])
+            for _ in range(20):
+                await cluster.node(leader).execute(b"add")
+            cluster.heal()
+            await cluster.node(away).read_many([])
+            assert cluster.machine(away).total == total
+
+    with SimCluster(Plain, seed=1) as cluster:
         cluster.run(story())
