@@ -6,6 +6,7 @@ calls that ``paxos inspect history`` finds in the write sets.
 
 Half of the runs also have overload: bursts of slow calls with short timeouts, and slow timers.
 Some of these have it in many groups at once.
+A quarter of the runs have *crowds* of clients, whose writes a node holds for a group commit.
 """
 
 import asyncio
@@ -13,10 +14,11 @@ import itertools
 import random
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, field
-from typing import Any, Final
+from types import SimpleNamespace
+from typing import Any, Final, cast
 from unittest.mock import patch
 
 import msgspec
@@ -37,6 +39,7 @@ from paxos.group.system.answers import MAX_RESULT_BYTES, AnswerCode
 from paxos.group.system.records import WriteSet
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine
 from paxos.offline.write_set_history import CallReader, LoggedCall, RowChange
+from paxos.remote.server._dispatch import GroupCommit
 from paxos.testing.cluster import Violation
 from paxos.testing.faults import Fault
 from paxos.testing.loop import take_time
@@ -55,6 +58,8 @@ TIMEOUT_SECONDS: Final = 0.001, 0.02, 0.3, 1.0, 3.0, 3.0, 8.0
 #: The mean time between two bursts, and the time limits of their calls.
 BURST_EVERY_SECONDS: Final = 3.0
 BURST_TIMEOUT_SECONDS: Final = 0.03, 0.1, 0.3, 1.0, 3.0
+#: How long a crowd writes. A node holds no write in the first 50 ms.
+CROWD_SECONDS: Final = 0.15
 #: A value takes this long for each ``_SLOW`` in it.
 SLOW_SECONDS: Final = 0.01
 _SLOW: Final = b"~"
@@ -311,6 +316,10 @@ def has_overload(seed: int) -> bool:
     return seed % 2 == 0
 
 
+def has_crowds(seed: int) -> bool:
+    return random.Random(f"crowds {seed}").random() < 0.25
+
+
 def has_busy_tenants(seed: int) -> bool:
     """Whether a run has many groups, which get their bursts together."""
     return has_overload(seed) and random.Random(f"busy tenants {seed}").random() < 0.3
@@ -399,10 +408,12 @@ class ClientCalls:
     async def run(self) -> None:
         """Runs the workload until the faults end, and checks all groups. Raises Violation."""
         sim, callers = self._sim, self._callers
-        await asyncio.gather(
-            callers.end_faults(), callers.upset_leaders(), self._make_groups(), *map(self._make_calls, callers.all),
-            *(callers.live(client, self._take_up_keys, 2) for client in callers.clients), self._overload(),
-        )  # fmt: skip
+        with patch("paxos.remote.server.server.GroupCommit", self._counting_group_commit):
+            await asyncio.gather(
+                callers.end_faults(), callers.upset_leaders(), self._make_groups(), *map(self._make_calls, callers.all),
+                *(callers.live(client, self._take_up_keys, 2) for client in callers.clients), self._overload(),
+                *([self._crowds()] if has_crowds(sim.seed) else []),
+            )  # fmt: skip
         await callers.finish()
         await asyncio.sleep(
             max(sim.connections.quiet_at - sim.loop.time(), REQUEST_SECONDS + 1 if callers.changing else 0)
@@ -492,6 +503,46 @@ class ClientCalls:
         with suppress(Refused, OutcomeUnknown):
             await self._callers.handle(self._callers.at_nodes, group).propose(backlog, timeout=3)
             self.hits["slow timers"] += 1
+
+    # -- group commit
+
+    def _counting_group_commit(self, loop: asyncio.AbstractEventLoop) -> GroupCommit:
+        """A node sets a timer whenever it begins to hold writes."""
+
+        def call_later(seconds: float, time_out: Callable[[], None]) -> asyncio.TimerHandle:
+            def run_out() -> None:
+                self.hits["holds run out"] += 1
+                time_out()
+
+            self.hits["holds of writes"] += 1
+            return loop.call_later(seconds, run_out)
+
+        return GroupCommit(cast("asyncio.AbstractEventLoop", SimpleNamespace(time=loop.time, call_later=call_later)))
+
+    async def _crowds(self) -> None:
+        """From time to time, several new clients of one node make one write after the other."""
+        sim, dice = self._sim, self._dice
+        ids = [replica.id for replica in sim.cluster.replicas]
+        while sim.now + (pause := dice.uniform(0, min(BURST_EVERY_SECONDS, sim.seconds / 2))) < sim.seconds:
+            await asyncio.sleep(pause)
+            nodes, groups = dice.sample(ids, len(ids)), dice.choices(list(self._kinds), k=2)
+            await asyncio.gather(*(self._join_crowd(nodes, groups) for _ in range(dice.choice([5, 8]))))
+
+    async def _join_crowd(self, nodes: Sequence[int], groups: Sequence[str]) -> None:
+        """Cancels a few writes, and closes the client while its last one may be held."""
+        sim, dice = self._sim, self._dice
+        client = await self._callers.repeat("connect()", lambda: sim.connect(*nodes, breaks=0.002))
+        caller = Caller("a client of a crowd", True, client, nodes, {FIRST: client})
+        group, end = dice.choice(groups), sim.now + CROWD_SECONDS
+        while sim.now < end:
+            write = self._callers.start(caller, self._execute(caller, group, 8.0, b""))
+            if dice.random() < 0.03:
+                sim.loop.call_later(dice.uniform(0, 0.002), write.cancel)
+            await asyncio.wait([write], timeout=end - sim.now if dice.random() < 0.3 else None)
+            await asyncio.sleep(0.0001)  # a refusal takes no time
+        await client.close()
+        if caller.tasks:
+            await asyncio.wait(caller.tasks)
 
     # -- one call
 

@@ -19,7 +19,7 @@ FEATURES = (
     "keys abandoned too late", "full tables ended with Overloaded", "full tables ended with OutcomeUnknown",
     *(f"ended with {name}" for name in ("CancelledError", "Fenced", "KeyReused", "NotAvailable", "OutcomeUnknown")),
     *(f"ended with {name}" for name in ("InvalidValue", "NodeClosed", "ResultNotKept", "ValueTooLarge", "VersionRefused")),
-    "requests to the leader", "stale reads after a write",
+    "requests to the leader", "stale reads after a write", "holds of writes", "holds run out",
     "histories checked", "slow timers", "batches split", "batches not begun",
     *(
         f"bursts of {call} at {where}"
