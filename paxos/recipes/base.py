@@ -11,13 +11,12 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from paxos import InvalidValue, Replicated, Table, query
-from paxos.group.system.timers import NEVER_SECONDS
+from paxos.group.system.timers import NEVER_SECONDS, steady_wake_at
 from paxos.machine.inspection import annotated_names
 from paxos.typed._calls import ANSWERING
 from paxos.typed.codec.hints import choices_of, is_typed_dict
 from paxos.typed.methods import Declaration
 from paxos.typed.tables.stored import copy_for
-from paxos.typed.write_sets.timers import steady_wake_at
 
 #: Private names that several bases of a class may define without a conflict.
 _SHARED: Final = frozenset({"_abc_impl", "_became_ready", "_paxos_timers", "_paxos_unordered", "_paxos_urgent"})

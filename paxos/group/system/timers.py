@@ -1,7 +1,8 @@
 """Helpers for the timers of both kinds of state machines. Each node runs those of bytes; only the leader runs typed ones."""
 
-from collections.abc import Mapping
-from typing import Final
+from collections.abc import Callable, Mapping
+from datetime import date, datetime
+from typing import Any, Final
 
 from paxos.errors import shell_command
 from paxos.group.system.records import TimerPauses
@@ -9,6 +10,8 @@ from paxos.machine.statemachine import StateMachine
 
 NEVER_SECONDS: Final = 9e9  # later times do not fit into a timestamp
 UNTIL_RESUMED: Final = NEVER_SECONDS, 0.0
+#: A number from ``wake_at`` is a date from here on: September 2020. No group reaches a steady time of 50 years.
+FIRST_DATE_SECONDS: Final = 1.6e9
 
 
 def has_timers(cls: type[StateMachine]) -> bool:
@@ -22,6 +25,21 @@ def checked_wake_at(machine: StateMachine, at: object) -> float:
             f"{type(machine).__name__}.wake_at() must return a steady time in seconds, or None, but not {at!r:.80}"
         )
     return at if at is not None and at < NEVER_SECONDS else NEVER_SECONDS
+
+
+def steady_wake_at(wake_at: Callable[[Any], Any], machine: StateMachine) -> float:
+    """Calls a ``wake_at``, and returns its steady time. Each write set converts a date anew, so it follows the agreed time."""
+    at = wake_at(machine)
+    if isinstance(at, date):
+        if not isinstance(at, datetime) or at.utcoffset() is None:
+            raise TypeError(f"{type(machine).__name__}.wake_at() must return a datetime with a time zone, not {at!r}")
+        seconds = at.timestamp()
+    else:
+        seconds = checked_wake_at(machine, at)
+        # A recipe returns only steady times. So does the merged timer of recipes/base.py, even for a date in 60 years.
+        if not FIRST_DATE_SECONDS <= seconds < NEVER_SECONDS or wake_at.__module__.startswith("paxos.recipes."):
+            return seconds
+    return machine.paxos.steady + (seconds - machine.paxos.now) if seconds < NEVER_SECONDS else NEVER_SECONDS
 
 
 def due_ns(seconds: float) -> int | None:

@@ -9,16 +9,14 @@ library, such as that for locks. If the timer of the whole class pauses, those o
 
 import zlib
 from collections.abc import Callable
-from datetime import date, datetime
 from functools import partial
 from typing import Any, Final
 
 from paxos.alarm import is_from_signal
 from paxos.group.system.machines import ValueBlocked
 from paxos.group.system.records import TimerPauses
-from paxos.group.system.timers import NEVER_SECONDS, UNTIL_RESUMED, checked_wake_at, maintenance_bases
+from paxos.group.system.timers import NEVER_SECONDS, UNTIL_RESUMED, maintenance_bases, steady_wake_at
 from paxos.machine.context import Context
-from paxos.machine.statemachine import StateMachine
 from paxos.native.engine._running import NEXT_WAKE, TIMER, RunningCall
 from paxos.typed._calls import NotUndone
 from paxos.typed.codec.classes import type_name
@@ -31,24 +29,7 @@ LONGEST_PAUSE_SECONDS: Final = 300.0
 TIME_LIMIT_FACTOR: Final = 3
 #: The name of the timer of the whole class. While it pauses, each recipe among the bases runs its own, under its own name.
 WHOLE: Final = ""
-#: A number from ``wake_at`` is a date from here on: September 2020. No group reaches a steady time of 50 years.
-FIRST_DATE_SECONDS: Final = 1.6e9
 _NO_PAUSE: Final = 0.0, 0.0
-
-
-def steady_wake_at(wake_at: Callable[[Any], Any], machine: StateMachine) -> float:
-    """Calls a ``wake_at``, and returns its steady time. Each write set converts a date anew, so it follows the agreed time."""
-    at = wake_at(machine)
-    if isinstance(at, date):
-        if not isinstance(at, datetime) or at.utcoffset() is None:
-            raise TypeError(f"{type(machine).__name__}.wake_at() must return a datetime with a time zone, not {at!r}")
-        seconds = at.timestamp()
-    else:
-        seconds = checked_wake_at(machine, at)
-        # A recipe returns only steady times. So does the merged timer of recipes/base.py, even for a date in 60 years.
-        if not FIRST_DATE_SECONDS <= seconds < NEVER_SECONDS or wake_at.__module__.startswith("paxos.recipes."):
-            return seconds
-    return machine.paxos.steady + (seconds - machine.paxos.now) if seconds < NEVER_SECONDS else NEVER_SECONDS
 
 
 class Timers:
