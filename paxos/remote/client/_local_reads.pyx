@@ -197,7 +197,7 @@ cdef class LocalRead:
     cdef begin(self):
         cdef LocalReader reader
         if self.is_scan and (not self.is_stale or self.consistency.pin is not None):
-            if not self.is_stale or type(pin := self.consistency.pin) is not ScanPin:
+            if type(pin := self.consistency.pin) is not ScanPin:
                 return self.leave("needs_node")
             if (<ScanPin>pin).path is not self.path:        # this is a forked child
                 return self.leave("not_mapped")
