@@ -1,6 +1,7 @@
 """A fork in the block of a recipe."""
 
 import os
+import subprocess
 import sys
 from pathlib import Path
 
@@ -33,3 +34,22 @@ def test_a_child_that_leaves_a_block_takes_nothing_from_its_parent(tmp_path: Pat
             if child == 0:
                 os._exit(held)
         assert held
+
+
+FORK_IN_THE_POOL = """
+import os, queue, signal
+from paxos.recipes.thread_pool import ThreadPool
+
+def fork():
+    children.put(os.fork())
+    signal.alarm(60)
+
+children = queue.SimpleQueue()
+ThreadPool().run(fork)
+assert os.waitpid(children.get(), 0)[1] == 0
+"""
+
+
+def test_a_child_that_returns_from_background_work_ends() -> None:
+    """The handler of an effect may fork. Its thread is then the only one of the child."""
+    subprocess.run([sys.executable, "-W", "ignore::DeprecationWarning", "-c", FORK_IN_THE_POOL], check=True)

@@ -207,6 +207,26 @@ async def test_a_handler_that_cleans_up_after_its_time_limit_keeps_its_slot(worl
 
 
 @simulate(SeatsV1, **QUIET)
+async def test_a_cancelled_call_ends_after_its_handlers_have_given_back_their_effects(world: SimCluster) -> None:
+    node, begun = world.node(1), asyncio.Event()
+
+    async def handle(effect: Effect) -> None:
+        begun.set()
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await asyncio.sleep(0.5)
+
+    await node.execute(SeatsV1.book("ada"))
+    task = asyncio.create_task(run_outbox(node, SeatsV1, handle))
+    await begun.wait()
+    task.cancel()
+    await asyncio.wait([task])
+    await world.sleep(0.1)
+    assert await SeatsV1.outbox(node).counts() == Counts(ready=1)
+
+
+@simulate(SeatsV1, **QUIET)
 async def test_a_cancelled_call_leaves_no_effect_hidden(world: SimCluster) -> None:
     node, done = world.node(2), []
 

@@ -1,6 +1,7 @@
 """The waiters of one process share their writes and their subscriptions, and none of them misses its turn."""
 
 import asyncio
+import contextlib
 from collections import Counter
 from typing import Any
 from unittest.mock import patch
@@ -8,6 +9,7 @@ from unittest.mock import patch
 import pytest
 
 import paxos
+from paxos.logger import logger
 from paxos.recipes import Lock, LockBusy, Queue
 from paxos.testing import SimCluster, simulate
 
@@ -119,3 +121,26 @@ async def test_the_renewals_end_with_their_block(world: SimCluster) -> None:
         with patch.object(node, "execute") as execute:
             await world.sleep(3)
         assert not execute.called
+
+
+@simulate(Lock, **QUIET)
+async def test_a_lock_whose_release_is_refused_ends_with_its_lease(world: SimCluster) -> None:
+    node = world.node(1)
+    lock = Lock.on(node, "a", lease=1)
+    with contextlib.ExitStack() as refusal:
+        async with lock:
+            refusal.enter_context(patch.object(node, "execute", side_effect=paxos.AccessDenied("no")))
+    async with Lock.on(world.node(2), "a", wait=5) as token:
+        assert token == 2
+
+
+@simulate(Queue, **QUIET)
+async def test_a_lost_job_is_reported_once_and_renewed_no_more(world: SimCluster) -> None:
+    node = world.node(1)
+    queue = Queue.on(node, "q", visibility=1)
+    await queue.put(0)
+    async with queue.job() as job:
+        await node.execute(Queue.nack_job(job.ticket, 100, ""))
+        with patch.object(node, "execute", wraps=node.execute) as execute, patch.object(logger, "warning") as warning:
+            await world.sleep(3)
+        assert (execute.call_count, warning.call_count) == (1, 1)

@@ -7,6 +7,8 @@ import pytest
 import paxos
 from paxos.recipes import Counter, Dict
 from paxos.testing import SimCluster
+from paxos.typed.codec.classes import type_name
+from paxos.typed.local_classes import GroupDescription, fingerprint
 from paxos.typed.releases.schema import schema_of
 from paxos.typed.table_calls import add_table_calls
 
@@ -44,6 +46,12 @@ def test_the_queries_of_the_library_are_local_unless_a_user_replaces_them() -> N
     assert Plain.page("").method.is_local
     assert add_table_calls(Plain)["count"]("_entries", "").method.is_local
     assert not Plain.get("key").method.is_local
+
+
+def test_a_worker_uses_only_a_class_with_the_name_and_the_code_of_its_node() -> None:
+    name, code = type_name(Counter), fingerprint(Counter)
+    classes = {0: (name, code), 1: (name, "another code"), 2: (name, None), 3: ("Another", code)}
+    assert GroupDescription("", 0, None, classes, {}, 1, {}, {}).own_classes() == {0: Counter}
 
 
 def test_the_declaration_is_no_part_of_the_schema() -> None:

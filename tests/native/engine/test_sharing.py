@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import select
 import socket
 import struct
 import subprocess
@@ -110,6 +111,21 @@ async def test_a_seat_waits_for_a_version(tmp_path: Path) -> None:
             assert await until(lambda: woken, "the first read goes on") == [last - 1]
             shared.group.published(None)
             await until(lambda: woken == [last - 1, last], "the second read finds that there is no version")
+
+
+@story
+async def test_an_idle_seat_gets_nothing_while_others_wait(tmp_path: Path) -> None:
+    """It reads no messages, so they would fill its socket, and cost it the seat."""
+    async with Cluster(tmp_path, Counter, 1) as cluster, sharing(cluster.nodes[1]) as shared:
+        with shared.group.add_seat() as idle, shared.seat() as busy:
+            need = busy.confirm(LONG_SECONDS)
+            shared.group.published(need)
+            idle.settimeout(LONG_SECONDS)
+            idle.send(struct.pack("<2q", 0, need))
+            assert struct.unpack("<2q", idle.recv(100)) == (0, need)
+            for _ in range(3):
+                assert busy.confirm(LONG_SECONDS, need) == need
+            assert not select.select([idle], [], [], 0)[0]
 
 
 @story

@@ -242,6 +242,15 @@ def test_a_scan_outlasts_the_idle_time_of_its_group(scene: Scene, monkeypatch: p
     assert [row.value for row in found] == rest
 
 
+def test_a_read_beside_a_scan_adds_a_seat(scene: Scene) -> None:
+    found, rest = begun_scan(scene, Word(0))
+    mapped(scene.group)
+    assert [row.value for row in found] == rest
+    link = scene.client._thread.link
+    assert link is not None
+    assert len(link.local_reads.sockets()) >= 2
+
+
 def test_a_forked_child_goes_on_with_a_scan_at_the_node(scene: Scene) -> None:
     def child() -> None:
         mapped(scene.group)
@@ -298,6 +307,25 @@ def test_only_a_stale_read_or_a_confirmed_block_needs_no_other_node(
             assert scene.group.read(Words.process_of_node()) == scene.nodes.running[scene.own].pid
             with pytest.raises(paxos.NotAvailable):
                 scene.group.read(Words.process(), consistency="stale", max_staleness=0, timeout=0.2)
+
+
+def test_a_block_sees_a_write_that_its_first_read_did_not_wait_for(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A slow query keeps the worker's node from applying the write."""
+
+    async def story(group: paxos.Group) -> None:
+        slow = asyncio.ensure_future(group.read(Words.spin(), consistency="stale", with_cursor=True, timeout=DEADLINE))
+        await asyncio.sleep(0.1)
+        scene.other.execute(Words.change({"a": Word(2)}), timeout=DEADLINE)
+        with paxos.request():
+            await group.read(Words.process(), timeout=DEADLINE)
+            assert await group.read(Words.rank("a"), timeout=DEADLINE) == 2
+        with pytest.raises(TimeoutError):
+            await slow
+
+    monkeypatch.setattr("paxos.api._request.CONFIRMED_SECONDS", 1e6)
+    scene.run(story)
 
 
 def test_the_time_runs_on_in_an_idle_group(scene: Scene) -> None:
@@ -367,6 +395,21 @@ def test_a_forked_child_and_each_thread_get_their_own_seat(scene: Scene) -> None
         wait_until(lambda: all(each.result() for each in [threads.submit(read) for _ in range(3)]), "all read locally")
 
 
+def test_a_thread_reads_without_the_loop_of_its_client(scene: Scene) -> None:
+    def read() -> bool:
+        free = threading.Event()
+        link.loop.call_soon_threadsafe(free.wait, DEADLINE)
+        link.loop.call_soon_threadsafe((has_run := threading.Event()).set)
+        try:
+            return is_local(scene.group) and not has_run.is_set()
+        finally:
+            free.set()
+
+    link = scene.client._thread.link
+    assert link is not None
+    wait_until(read, "a read ends while the loop is blocked")
+
+
 def test_a_handle_stays_with_its_group(scene: Scene) -> None:
     scene.client.drop_group(scene.name, timeout=DEADLINE)
     new = mapped(scene.client.create_group(scene.name, kind="words", timeout=DEADLINE))
@@ -396,7 +439,8 @@ def test_the_status_says_why_reads_were_not_local(scene: Scene) -> None:
 
 
 WORKER = """
-import os, sys, paxos, local_words
+import logging, os, sys, paxos, local_words
+logging.basicConfig(level=logging.INFO, stream=sys.stdout)
 with paxos.connect_sync(sys.argv[1]) as client:
     before = client.status().local_reads["other_build"]
     while client.status().local_reads["other_build"] == before:
@@ -411,7 +455,8 @@ def test_another_or_an_unknown_build_leaves_the_queries_to_the_node(
     source = Path(local_words.__file__).read_text()
     (tmp_path / "local_words.py").write_text(source if first else source + "# another release\n")
     command = [sys.executable, "-c", first + WORKER, nodes.address(1)]
-    subprocess.run(command, env=environment(tmp_path), check=True, timeout=DEADLINE)
+    log = subprocess.check_output(command, env=environment(tmp_path), text=True, timeout=DEADLINE)
+    assert "another version of local_words" in log
 
 
 def test_by_tcp_a_user_needs_the_right_to_all_rows_and_the_name_of_the_build(

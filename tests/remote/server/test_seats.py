@@ -1,11 +1,13 @@
 """A node hands the rows of a group only to workers that may read them all, and only while it answers queries (rule 99)."""
 
 import asyncio
+import errno
 import gc
 import os
 import socket
+import warnings
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
@@ -152,6 +154,18 @@ async def test_a_seat_follows_the_writes_of_its_group(tmp_path: Path) -> None:
         assert (seat.is_over, seat.pin()) == (True, False)
 
 
+@pytest.mark.slow
+@story
+async def test_a_worker_does_not_take_an_idle_node_for_a_frozen_one(tmp_path: Path) -> None:
+    async with served(tmp_path) as at:
+        seat = await at.seat()
+        for _ in range(2):
+            await until(lambda: shows(seat, 3, "first"), "the first version")
+            await asyncio.sleep(0.2)  # a worker looks at its node only so often
+        await asyncio.sleep(3)  # a node that is silent for so long counts as frozen
+        await until(lambda: shows(seat, 3, "first"), "the same version")
+
+
 @story
 async def test_a_description_may_exceed_the_buffer_of_the_socket(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -168,6 +182,7 @@ async def test_a_seat_needs_only_the_socket_of_its_node(tmp_path: Path) -> None:
     async with served(tmp_path, f"unix:{tmp_path}/s") as at:
         assert at.offer not in Path("/proc/net/unix").read_text()  # that socket would pass by the mode of the file
         assert not is_near("127.0.0.1:7201", at.offer)  # behind a tunnel: any process could have that socket
+        assert not is_near(at.address, "")  # a node that shares no rows
         at.offer = "paxos in another network namespace"
         seat = await at.seat("default")
         await until(lambda: shows(seat, 3, "first"), "the first version")
@@ -199,6 +214,34 @@ async def test_the_abstract_socket_is_no_way_around_the_port(tmp_path: Path) -> 
         writer.close()
         await writer.wait_closed()
         await at.seat()
+
+
+@story
+async def test_a_connection_that_has_become_a_seat_serves_no_commands(tmp_path: Path) -> None:
+    async with served(tmp_path) as at:
+        seat, loop = await at.seat(), asyncio.get_running_loop()
+        with socket.socket(fileno=os.dup(seat.fileno())) as sock, suppress(ConnectionResetError):
+            sock.setblocking(False)
+            sock.send(b"*1\r\n$4\r\nPING\r\n")
+            assert await asyncio.wait_for(loop.sock_recv(sock, 100), DEADLINE) == b""
+
+
+@story
+async def test_a_forked_child_of_a_node_keeps_no_worker_waiting_for_a_seat(tmp_path: Path) -> None:
+    parent_end, child_end = socket.socketpair()
+    with parent_end, child_end:
+        async with served(tmp_path) as at:
+            with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # this process has threads
+                child = os.fork()
+            if not child:
+                parent_end.close()
+                child_end.send(b".")
+                os._exit(len(child_end.recv(1)))
+            parent_end.recv(1)
+        with socket.socket(socket.AF_UNIX) as sock:
+            error = sock.connect_ex(f"\0{at.offer.rpartition(' ')[0]}")
+    os.waitpid(child, 0)
+    assert error == errno.ECONNREFUSED
 
 
 @story

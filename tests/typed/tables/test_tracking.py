@@ -149,6 +149,21 @@ def test_the_engine_finds_the_keys_in_write_sets_of_any_shape() -> None:
     play(story, max_value=1 << 20)
 
 
+def test_the_engine_finds_the_keys_of_many_state_machines_in_one_write_set() -> None:
+    async def story() -> None:
+        async def note(key: str) -> None:
+            await asyncio.gather(*(sim.node(1).execute(Shop.note([key]), machine=id_) for id_ in ids))
+
+        await note("first")
+        async with worker_at(sim, 2) as worker:
+            await note("a")
+            assert [await worker.allows(Shop.noted([key])) for key in "ab"] == [False, True]
+
+    ids = range(17)  # from 16 entries on, MessagePack has another form for a map
+    with SimCluster(dict.fromkeys(ids, Shop)) as sim:
+        sim.run(story())
+
+
 async def many_write_sets(sim: SimCluster) -> None:
     for round_ in range(6):
         await sim.execute(Shop.note([f"{round_} {number}" for number in range(200)]))
