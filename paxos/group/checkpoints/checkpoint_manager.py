@@ -41,7 +41,9 @@ The manager reads these conditions of the group:
 - *differs*: this node has diverged from other nodes.
 """
 
+import errno
 import logging
+import os
 from collections.abc import Callable, Mapping
 from enum import Enum, auto
 from functools import partial
@@ -61,6 +63,7 @@ from paxos.group.checkpoints.snapshot import Cut, has_checkpoints, restore_machi
 from paxos.group.checkpoints.transfer import CheckpointSender
 from paxos.group.checkpoints.unapplied import Unapplied
 from paxos.group.members.member_table import MembershipTable, true_from
+from paxos.group.system.folders import is_full_disk
 from paxos.group.tasks.garbage import unfreeze
 from paxos.group.tasks.peers import Peers
 from paxos.group.tasks.runner import Tasks
@@ -557,15 +560,16 @@ class CheckpointManager:
         return already_replaced or self._state.repair_if_corrupt(error)
 
     def _pause_after_failure(self, error: BaseException | None) -> None:
+        assert error is not None
         if self._progress.given_up:  # the error says nothing new, and the hang was a part of the pause
             self._schedule.pause(MAKE_AGAIN_SECONDS - HANG_SECONDS)
         else:
-            assert error is not None
             self._schedule.pause(MAKE_AGAIN_SECONDS)
             self.failures.add(error_text(error) or error_repr(error), error)
-        self._tasks.start(self._retry(self._last_attempt))
+        lacked_space = is_full_disk(error) or os.strerror(errno.ENOSPC) in error_text(error)  # a mirror sends only text
+        self._tasks.start(self._retry(self._last_attempt, lacked_space))
 
-    async def _retry(self, attempt: _Attempt) -> None:
+    async def _retry(self, attempt: _Attempt, lacked_space: bool) -> None:
         """Repeats a checkpoint that has failed. The next one may be due only in weeks, and until then this node would not lead.
 
         The task ends as soon as another attempt begins. If that one fails, too, it starts a new task.
@@ -575,7 +579,7 @@ class CheckpointManager:
         while self._last_attempt is attempt and self.failures.last is not None and not self.closed:
             if self._free() >= enough:
                 self._schedule.pause(0)  # ends the pause early
-            if self.newest >= attempt.instance:  # a checkpoint fetched from another node has replaced it
+            if lacked_space and self.newest >= attempt.instance:  # a checkpoint of another node did fit on the disk
                 self.failures.clear()
                 self._report_to_engine()
             elif self.may_make():
