@@ -369,7 +369,7 @@ class _GroupBuilder:
             publisher, self._busy_leaders,
         )  # fmt: skip
         if extension is not None:
-            group.agreed.stores_frames = self._stores_frames
+            group.agreed.store_frames_if(self._stores_frames)
             of_node = platform.salt, platform.call_clock(extension), self._kinds.decimal_context, self._run_queue
             group.lead_with(extension.new_leader_work(GroupHost(group), engine, applier, proposals, *of_node))
             if not platform.simulated:

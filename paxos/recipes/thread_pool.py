@@ -4,6 +4,7 @@ The pool has no limit, because work may block for ever, and must not delay the r
 keep its threads, and wait for them at the exit. A timer that was accepted runs even if the process can start no more threads.
 """
 
+import logging
 import math
 import queue
 import threading
@@ -15,9 +16,9 @@ from functools import partial
 from typing import Final
 
 from paxos.group.tasks._forks import ProcessBound
-from paxos.logger import logger
 from paxos.syscalls import has_greenlets, monotonic
 
+logger: Final = logging.getLogger("paxos")
 #: A thread ends after this many seconds without work.
 IDLE_SECONDS: Final = 0.5
 #: The timers are searched at most once in this many seconds.

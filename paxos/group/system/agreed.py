@@ -142,7 +142,7 @@ class Agreed:
         self.changed = False
         #: The earliest steady time in ns at which a state machine wants to be woken, or None.
         self.due: int | None = None
-        #: Returns whether the format of the cluster lets the outcomes of failed commands have frames. A node sets it.
+        #: Returns whether the format of the cluster lets the outcomes of failed commands have frames.
         self.stores_frames: Callable[[], bool] = bool
         #: The newest format that this build knows.
         self.newest_format = formats.NEWEST_FORMAT
@@ -161,6 +161,9 @@ class Agreed:
         self._context.share(bare, self.times.last_stamp)
         #: Whether this is a first group with typed state machines, and the log has not recorded their class (their schema) yet.
         self.unbound = False
+
+    def store_frames_if(self, has_format: Callable[[], bool]) -> None:
+        self.stores_frames = has_format
 
     @property
     def fast_path(self) -> bool:

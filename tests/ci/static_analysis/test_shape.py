@@ -194,6 +194,7 @@ def foreign_assignments(modules: Modules) -> list[str]:
     Without types, the name of the attribute must show its owner. A module may assign the attributes of its own classes.
     """
     owners = {attribute for tree in modules.values() for cls in classes(tree) for attribute in attributes(cls)}
+    owners.discard("__cause__")  # it belongs to Python's exceptions
     found = []
     for name, tree in modules.items():
         own = names_of(tree, modules)

@@ -11,7 +11,7 @@ import pytest
 import paxos
 from emitting import Board, Said
 from paxos.api.events import Subscription, SyncSubscription
-from paxos.api.waiting import _finish
+from paxos.api.waiting import finish
 from paxos.group.events.cursors import cursor_text, origin_of
 from paxos.group.events.feed import Feed
 from paxos.typed.declarations import rules_of
@@ -74,12 +74,12 @@ def test_get_waits_for_its_time_and_leaves_no_waiter(cls: type) -> None:
     source = Source(in_process=cls is Subscription)
     events = source.events(cls)
     for timeout, now in ((-1, 100), (0, 100), (0.5, 100.5), (60, 160.5)):
-        assert (_finish(Subscription.get(events, timeout)), source.time) == (None, now)
+        assert (finish(Subscription.get(events, timeout)), source.time) == (None, now)
     assert ([wait.cancelled() for wait in source.waits], source.feed.waiters, source.attempts) == ([True] * 3, [], 1)
     source.meanwhile = Mock(side_effect=lambda: source.feed.started or source.start())
-    assert (_finish(Subscription.get(events, 0.5)), source.time) == (None, 161)
+    assert (finish(Subscription.get(events, 0.5)), source.time) == (None, 161)
     source.meanwhile = source.emit
-    assert [_finish(Subscription.get(events, timeout)).value.number for timeout in (0, None)] == [1, 2]
+    assert [finish(Subscription.get(events, timeout)).value.number for timeout in (0, None)] == [1, 2]
 
 
 @pytest.mark.parametrize("change", ["event", "close", "start"])
@@ -88,7 +88,7 @@ def test_a_change_just_before_the_wait_is_not_missed(change: str) -> None:
     events, expect = source.events(), source.expect_within
     step = {"event": lambda: (source.start(), source.emit()), "close": events.close, "start": source.start}[change]
     source.expect_within = lambda seconds: (step(), expect(seconds))[1]
-    assert bool(_finish(events._started()) if change == "start" else events.get()) == (change != "close")
+    assert bool(finish(events._started()) if change == "start" else events.get()) == (change != "close")
 
 
 @pytest.mark.parametrize(("timeout", "borne"), [(0.1, 3), (4, 5)])
@@ -112,14 +112,14 @@ def test_a_thread_bears_a_blocked_node_for_its_timeout_each_time(timeout: float,
 def test_a_start_ends_with_its_source_its_close_or_a_blocked_node() -> None:
     source = Source()
     with pytest.raises(paxos.NotAvailable, match="blocked"):
-        _finish((events := source.events(Subscription, 0.25)).__aenter__())
+        finish((events := source.events(Subscription, 0.25)).__aenter__())
     assert (source.time, source.feed.closed, source.request.done(), events.cursor) == (100.75, True, True, None)
-    assert _finish(events.__aenter__()) is events
+    assert finish(events.__aenter__()) is events
     source.meanwhile = lambda: (setattr(source, "time", 200), source.request.set_exception(paxos.EventsLost("late")))
     with pytest.raises(paxos.EventsLost):
-        _finish(source.events()._started())
+        finish(source.events()._started())
     source.in_process, source.meanwhile = False, source.start
-    _finish(source.events()._started())
+    finish(source.events()._started())
     assert source.waits[-1].seconds == math.inf
 
 
@@ -146,7 +146,7 @@ def test_a_closed_subscription_keeps_its_cursor(end: str) -> None:
     source.start()
     for source.number in (5, 9):
         if ending := getattr(events, end)(*[None] * 3 * ("exit" in end)):
-            _finish(ending)
+            finish(ending)
         assert (events.cursor, source.feed.closed) == (cursor_text(ORIGIN, 5), True)
 
 

@@ -24,10 +24,12 @@ import pytest
 import paxos
 from drawn_values import restored, snapshot_of
 from paxos.machine._checksums import checksum_of
+from paxos.typed import outcomes
 from paxos.typed.codec._checksum import Checksum
 from paxos.typed.codec.class_codec import ClassCodec
 from paxos.typed.codec.classes import type_name
 from paxos.typed.codec.texts import exact
+from paxos.typed.declarations import rules_of
 from paxos.typed.tables._rows import Rows
 from paxos.typed.tables.stored import held_by
 from same_values import difference
@@ -157,9 +159,16 @@ def test_calls_and_outcomes() -> None:
     classes = [(__name__, "Empty"), ("builtins", "Exception"), ("builtins", "BaseException")]
     assert raised[:2] == b"\xc1e"
     parts = Shop.put(0).method.result(raised[2:])
-    ((module, function, line),) = Shop.put(0).method.result(parts[3].pop("_paxos_frames"))
-    assert (module, function, type(line)) == (__name__, "put", int)
     assert parts == (classes, "7", [b"\x07"], {}, None)
+
+
+def test_an_outcome_has_frames_from_format_7_on() -> None:
+    shop = Shop()
+    with pytest.raises(Empty) as caught:
+        shop.put(0, 0)
+    parts = Shop.put(0).method.result(outcomes.raised(caught.value, rules_of(Shop).results, True)[2:])
+    *_, (module, function, line) = Shop.put(0).method.result(parts[3]["_paxos_frames"])
+    assert (module, function, type(line)) == (__name__, "put", int)
 
 
 def stream(data: bytes) -> bytes:
