@@ -29,6 +29,8 @@ from .worker_servers import FILL_SECONDS
 
 GROUPS, ROWS_IN_A_GROUP = 1000, 10
 WRITES, IN_FLIGHT = 20_000, 1000
+#: A node that has just begun checks its rows. If they move meanwhile, it has them twice for some seconds.
+CHECKED_ROWS_PER_SECOND = 200_000
 
 
 class NodeAndWorker(Cluster):
@@ -60,16 +62,17 @@ class NodeAndWorker(Cluster):
         await self.ask(orders.fill, rows=rows)
         await self.ask(orders.checkpoint)
 
-    async def restart(self, subject: str) -> None:
+    async def restart(self, subject: str, rows: int) -> None:
         await self.start()
         await self.ask(orders.catch_up)
         self.figures[f"{subject}: a restart until the first read, processor s"].append(self._seconds())
-        await self.share(subject, 0)
+        await self.share(subject, 0, rows)
         self.figures[f"{subject}: a restart until the rows are shared, processor s"].append(self._seconds())
 
-    async def share(self, subject: str, count: int) -> None:
+    async def share(self, subject: str, count: int, rows: int) -> None:
         await self.ask(shared_rows.read, count=count)
         await self.rest()
+        await asyncio.sleep(rows / CHECKED_ROWS_PER_SECOND)
         self.figures[f"{subject}: local reads, %"].append(100 * await self.ask(shared_rows.read, count=count))
         self.figures[f"{subject}: resident MB"].append(self._node.memory_info().rss / 1e6)
 
@@ -87,7 +90,7 @@ async def _measure(both: list[NodeAndWorker], scale: float, windows: int) -> Non
     console.print("The import begins.")
     await asyncio.gather(*(node.fill(rows) for node in both))
     for node in turns:
-        await node.restart(f"{rows:,} rows")
+        await node.restart(f"{rows:,} rows", rows)
     for node in turns:
         await node.write(f"{rows:,} rows", 0, rows, writes)
     console.print("The groups follow.")
@@ -96,7 +99,7 @@ async def _measure(both: list[NodeAndWorker], scale: float, windows: int) -> Non
         await node.start()
         await node.ask(groups.make, count=count)
         await node.ask(shared_rows.write, count=count, rows=ROWS_IN_A_GROUP, writes=count, in_flight=count)
-        await node.share(f"{count:,} groups", count)
+        await node.share(f"{count:,} groups", count, count * ROWS_IN_A_GROUP)
     for node in turns:
         await node.write(f"{count:,} groups", count, ROWS_IN_A_GROUP, writes // 4 + 1)
 

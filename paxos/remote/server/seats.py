@@ -74,7 +74,7 @@ class Seats:
         self._seats: dict[socket.socket, _Seat] = {}
         self._groups: dict[int, SharedRows] = {}  # those for which a worker has asked
         self._arenas: WeakSet[Arena] = WeakSet()
-        self._process, self._steps = ProcessBound(), 0
+        self._process, self._steps, self._seconds_since_step = ProcessBound(), 0, 0
         #: For workers that have reached this node by TCP, ``bind_beside`` makes this the name of a socket, and its key.
         self.offer, self.key = "at its own socket", os.urandom(16).hex().encode()
         self._offered: socket.socket | None = None
@@ -202,7 +202,7 @@ class Seats:
         return sum(arena.size for arena in self._arenas)
 
     def _note_step(self) -> None:
-        self._steps += 1
+        self._steps, self._seconds_since_step = self._steps + 1, 0
         if self._steps % TRIM_STEPS == 0:
             trim_heap()
 
@@ -223,8 +223,10 @@ class Seats:
             )  # fmt: skip
             largest.retire()
         if self._steps:
-            self._steps = 0
-            trim_heap()
+            # A checkpoint or a check of the rows may keep the old ones for long. So trim after 1, 2, 4, 8, ... seconds.
+            self._seconds_since_step += 1
+            if self._seconds_since_step.bit_count() == 1:
+                trim_heap()
 
 
 def _answers_queries(group: GroupRuntime) -> bool:

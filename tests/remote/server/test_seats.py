@@ -166,6 +166,20 @@ async def test_a_worker_does_not_take_an_idle_node_for_a_frozen_one(tmp_path: Pa
         await until(lambda: shows(seat, 3, "first"), "the same version")
 
 
+@pytest.mark.slow
+@story
+async def test_a_node_gives_memory_back_also_long_after_its_rows_have_moved(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A checkpoint may keep the old rows until then."""
+    trims = []
+    monkeypatch.setattr("paxos.remote.server.seats.trim_heap", lambda: trims.append(None))
+    async with served(tmp_path) as at:
+        seat = await at.seat()
+        await until(lambda: shows(seat, 3, "first"), "the first version")
+        await until(lambda: len(trims) >= 2, "a second trim")
+
+
 @story
 async def test_a_description_may_exceed_the_buffer_of_the_socket(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
