@@ -6,9 +6,13 @@ The simulator has its own version of the class ``Threads``.
 import asyncio
 import concurrent.futures  # loads ThreadPoolExecutor lazily: that import fails after the main thread ends
 import heapq
+import math
+import os
+import select
 import threading
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
 from typing import Final, Protocol
@@ -19,6 +23,7 @@ from paxos.syscalls import monotonic
 
 #: A mirror occupies one thread. Checkpoints of small groups are I/O-bound, and the disk can sync several files in parallel.
 WORKER_THREADS: Final = 6
+_LONGEST_WAIT_SECONDS: Final = 3600
 
 
 def in_thread[*Ts, T](work: Callable[[*Ts], T], *arguments: *Ts) -> asyncio.Future[T]:
@@ -127,11 +132,12 @@ class Threads:
         self._poke = poke
         self._pool = concurrent.futures.ThreadPoolExecutor(max_workers=WORKER_THREADS, thread_name_prefix="paxos-files")
         self._due: deque[Callable[[], object]] = deque()
-        self._changed = threading.Condition()  # protects the fields below
+        self._lock = threading.RLock()  # protects the fields below
         self._timers: list[tuple[float, int, Callable[[], object]]] = []  # a heap of (time, number, callback)
         self._number = 0
         self._late: list[threading.Thread] = []
         self._clock: threading.Thread | None = None  # the timer thread; started with the first timer
+        self._pipe = -1, -1  # wakes that thread
         self._closed = False
 
     def run[T](self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
@@ -144,7 +150,7 @@ class Threads:
                 error = caught
             self.soon(lambda: done(result, error))
 
-        with self._changed:
+        with self._lock:
             if self._closed:
                 return
             try:
@@ -165,37 +171,44 @@ class Threads:
             self._late = [*filter(threading.Thread.is_alive, self._late), thread]
 
     def later(self, seconds: float, call: Callable[[], object]) -> None:
-        with self._changed:
+        with self._lock:
             if self._closed:
                 return
             self._number += 1
             heapq.heappush(self._timers, (monotonic() + seconds, self._number, call))
             if self._clock is None:
+                self._pipe = os.pipe()
+                os.set_blocking(self._pipe[1], False)
                 self._clock = threading.Thread(
                     target=copy_context().run, args=(self._watch_timers,), name="paxos-timers", daemon=True
                 )
                 self._clock.start()
             elif self._timers[0][1] == self._number:
-                self._changed.notify_all()
+                self._wake_clock()
+
+    def _wake_clock(self) -> None:
+        with suppress(BlockingIOError):  # a full pipe wakes it, too
+            os.write(self._pipe[1], b"!")
 
     def _watch_timers(self) -> None:
+        """Waits in ``poll``. Many builds of Python time a wait for a lock by the wall clock, which may jump back."""
+        (poller := select.poll()).register(self._pipe[0], select.POLLIN)
         while True:
-            with self._changed:
+            with self._lock:
                 if self._closed:
                     return
                 now = monotonic()
-                if not self._timers or self._timers[0][0] > now:
-                    left = min(self._timers[0][0] - now, threading.TIMEOUT_MAX) if self._timers else None
-                    self._changed.wait(left)
-                    continue
                 while self._timers and self._timers[0][0] <= now:
                     call = heapq.heappop(self._timers)[2]
                     if isinstance(call, _Watch | _Tick):
                         call()
                     else:
                         self._due.append(call)
+                until = min(self._timers[0][0] if self._timers else math.inf, now + _LONGEST_WAIT_SECONDS)
             if self._due:
                 self._poke()
+            if poller.poll(1000 * max(until - monotonic(), 0)):
+                os.read(self._pipe[0], 4096)
 
     def watch(self, seconds: float, call: Callable[[], object]) -> Callable[[], object]:
         watch = _Watch(partial(copy_context().run, call))
@@ -207,7 +220,7 @@ class Threads:
         self.later(seconds, _Tick(call))
 
     def soon(self, call: Callable[[], object]) -> None:
-        with self._changed:
+        with self._lock:
             if self._closed:
                 return
             self._due.append(call)
@@ -218,15 +231,19 @@ class Threads:
             self._due.popleft()()
 
     def close(self) -> None:
-        with self._changed:
+        with self._lock:
             self._closed = True
             self._timers.clear()
-            self._changed.notify_all()
+            if (clock := self._clock) is not None:
+                self._wake_clock()
+            self._clock = None
         self._pool.shutdown(wait=True, cancel_futures=True)
         for thread in self._late:
             thread.join()
-        if self._clock is not None:
-            self._clock.join()
+        if clock is not None:
+            clock.join()
+            for end in self._pipe:
+                os.close(end)
         self._due.clear()
 
 
