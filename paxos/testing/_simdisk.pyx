@@ -127,7 +127,8 @@ cdef void put(SimDisk *d, SimFile *f, const uint8_t *data, uint64_t size, uint64
     cdef double surviving
     grow(f, offset + size)
     if not torn:
-        memcpy(f.data + offset, data, size)
+        if size:                    # an empty file has no buffer
+            memcpy(f.data + offset, data, size)
         return
     d.torn += 1
     how = random_between(&d.random, 0, 2)
