@@ -50,5 +50,6 @@ cdef class Arena:
 cdef void give_back(Piece *piece) noexcept
 
 cdef inline bint is_in(Arena arena, const Piece *piece) noexcept:
-    # Comparing addresses spares a cache miss for each child of a node.
-    return <size_t>piece - arena.start < arena.capacity if arena.capacity else piece.arena == <PyObject *>arena
+    if arena.capacity:      # comparing addresses spares a cache miss for each child of a node
+        return arena.start <= <size_t>piece < arena.start + arena.capacity
+    return piece.arena == <PyObject *>arena
