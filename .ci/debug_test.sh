@@ -27,7 +27,8 @@ runtime=$(ldd paxos/native/protocol/_codec.*.so | awk '/libasan/ { print $3 }' |
 rm -f sanitizer.*
 report=abort_on_error=1:log_path=$tree/sanitizer
 export UBSAN_OPTIONS=print_stacktrace=1:$report
-export ASAN_OPTIONS=detect_leaks=0:malloc_context_size=10:print_legend=0:$report
+# Some tests cause a bus error in a child, and expect the signal to end it.
+export ASAN_OPTIONS=detect_leaks=0:handle_sigbus=0:malloc_context_size=10:print_legend=0:$report
 export PYTHONPATH=$tree PYTHONFAULTHANDLER=1
 status=0
 LD_PRELOAD=$runtime "$python" -m pytest "${tests[@]}" -m "not processes and not long and not programs" -n 2 --dist worksteal \
