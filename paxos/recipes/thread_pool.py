@@ -8,6 +8,7 @@ import logging
 import math
 import queue
 import threading
+import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -23,6 +24,8 @@ logger: Final = logging.getLogger("paxos")
 IDLE_SECONDS: Final = 0.5
 #: The timers are searched at most once in this many seconds.
 _STEP_SECONDS: Final = 0.005
+#: The thread of the timers notices an earlier timer within this many seconds.
+_NAP_SECONDS: Final = 0.02
 type _Work = Callable[[], object]
 
 
@@ -36,7 +39,6 @@ class ThreadPool(ProcessBound):
         self._unfinished: set[object] = set()  # the keys of the timers that are due or running; they may set new timers
         self._next = math.inf  # a thread searches the timers at this time, or before it
         self._lock = threading.RLock()  # a finalizer may leave a block while its thread holds the lock
-        self._changed = threading.Condition(self._lock)
 
     def run(self, work: _Work) -> None:
         """Calls a function on an idle thread, or on a new one. Raises RuntimeError if threads have run out."""
@@ -66,27 +68,27 @@ class ThreadPool(ProcessBound):
             key, at = object(), monotonic() + seconds
             if self._next == math.inf:
                 self.run(self._watch)
-            elif at < self._next:
-                self._changed.notify()
-            self._timers[key], self._next = (at, work), min(self._next, at)
+            self._timers[key], self._next = (at, work), min(self._next, at, monotonic() + IDLE_SECONDS)
         return partial(self._timers.pop, key, None)
 
     def _watch(self) -> None:
         """Outlives all timers and their work. So that work can set the next timer without starting a thread."""
         while True:
+            # Many builds of Python time a wait for a lock by the wall clock, which may jump back. A sleep does not use it.
+            time.sleep(min(max(self._next - monotonic(), _STEP_SECONDS), _NAP_SECONDS))
             with self._lock:
-                self._changed.wait(min(max(self._next - monotonic(), _STEP_SECONDS), IDLE_SECONDS))
                 if self.forked:  # this is a greenlet, and the timers are those of the parent
                     return
-                now = monotonic()
+                if (now := monotonic()) < self._next:
+                    continue
                 for key, work in [(key, work) for key, (at, work) in self._timers.copy().items() if at <= now]:
                     self._timers.pop(key, None)
                     self._unfinished.add(key)
                     self._due.append((key, work))
-                default = now + IDLE_SECONDS if self._unfinished else math.inf
-                self._next = min([at for at, _ in self._timers.copy().values()], default=default)
-                if self._next == math.inf:
+                if not (self._timers or self._unfinished):
+                    self._next = math.inf
                     return
+                self._next = min([now + IDLE_SECONDS, *(at for at, _ in self._timers.copy().values())])
             if not self._call_helper():
                 self._run_due()
 

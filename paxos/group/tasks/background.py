@@ -23,6 +23,7 @@ from paxos.syscalls import monotonic
 
 #: A mirror occupies one thread. Checkpoints of small groups are I/O-bound, and the disk can sync several files in parallel.
 WORKER_THREADS: Final = 6
+#: ``poll`` refuses a timeout of many days, but a call may have no time limit.
 _LONGEST_WAIT_SECONDS: Final = 3600
 
 

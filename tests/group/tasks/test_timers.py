@@ -1,4 +1,4 @@
-"""The timer thread of a node."""
+"""The timer threads of a node and of the recipes."""
 
 import os
 import subprocess
@@ -10,7 +10,7 @@ import pytest
 from process_cluster import DEADLINE
 from sources import TOP
 
-PROGRAM = """
+OF_A_NODE = """
 import os, threading
 from paxos.group.tasks.background import Threads
 
@@ -21,11 +21,20 @@ poked.wait()
 threads.close()
 assert os.listdir("/dev/fd") == before
 """
+OF_THE_RECIPES = """
+import threading
+from paxos.recipes.thread_pool import ThreadPool
+
+fired = threading.Event()
+ThreadPool().later(0.05, fired.set)
+fired.wait()
+"""
 
 
 @pytest.mark.linux_calls
-def test_a_timer_fires_after_the_wall_clock_has_jumped_back(tmp_path: Path, shim_library: Path) -> None:
+@pytest.mark.parametrize("program", [OF_A_NODE, OF_THE_RECIPES], ids=["node", "recipes"])
+def test_a_timer_fires_after_the_wall_clock_has_jumped_back(tmp_path: Path, shim_library: Path, program: str) -> None:
     """The process sees a wall clock an hour ahead of the kernel's, as if that had been set back when each wait began."""
     (clock := tmp_path / "clock").write_bytes((3600 * 10**9).to_bytes(8, sys.byteorder))
     environment = os.environ | {"LD_PRELOAD": str(shim_library), "SHIM_CLOCK": str(clock), "PYTHONPATH": str(TOP)}
-    subprocess.run([sys.executable, "-c", PROGRAM], env=environment, check=True, timeout=DEADLINE)
+    subprocess.run([sys.executable, "-c", program], env=environment, check=True, timeout=DEADLINE)
