@@ -288,14 +288,20 @@ class Node(FirstGroup, AnyNode):
     async def _close_metrics(self) -> None:
         metrics, self._metrics = self._metrics, None
         if metrics is not None:
-            await asyncio.shield(in_thread(metrics.close))
+            self._stop_steps.append(metrics.close)
+            await self._stop()
 
     async def _stop(self) -> None:
         """Runs the steps that block, each once and in order, even if the end of the loop has interrupted an earlier close."""
 
         def step() -> object:
             with self._stopping:
-                return self._stop_steps.popleft()() if self._stop_steps else None
+                if not self._stop_steps:
+                    return None
+                try:
+                    return self._stop_steps[0]()  # the simulator waits for the result
+                finally:
+                    self._stop_steps.popleft()  # only now, so that another close waits for this step
 
         while self._stop_steps:
             await in_thread(step)

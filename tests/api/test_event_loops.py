@@ -4,6 +4,8 @@ import asyncio
 import gc
 import io
 import socket
+import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, NoReturn
@@ -15,6 +17,7 @@ from nodes import DEADLINE, book
 from paxos.errors import DirectoryInUse
 from paxos.kv import KvServer, KvStateMachine
 from paxos.recipes import Counter
+from paxos.remote.metrics.server import MetricsServer
 from ports import free_port
 
 pytestmark = pytest.mark.slow
@@ -100,6 +103,26 @@ def test_a_close_goes_on_after_the_end_of_its_loop(tmp_path: Path, turns: int) -
             await asyncio.wait([closing], timeout=0.001)
         return node
 
+    asyncio.run(asyncio.run(main()).close())
+    assert total_after_a_new_open(tmp_path, given) == 5
+
+
+def test_a_second_close_waits_for_the_last_step_of_the_first(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    given, begun, close = with_ports(), threading.Event(), MetricsServer.close
+
+    def close_slowly(server: MetricsServer) -> None:
+        begun.set()
+        time.sleep(0.5)  # long enough for a second close that does not wait
+        close(server)
+
+    async def main() -> paxos.Node:
+        node = await ready(tmp_path, given)
+        closing = asyncio.create_task(node.close())
+        while not begun.is_set():
+            await asyncio.wait([closing], timeout=0.001)
+        return node
+
+    monkeypatch.setattr(MetricsServer, "close", close_slowly)
     asyncio.run(asyncio.run(main()).close())
     assert total_after_a_new_open(tmp_path, given) == 5
 
