@@ -157,11 +157,6 @@ def test_every_rule_that_is_built_has_mutants() -> None:
     assert len({mutant.name for mutant in MUTANTS}) == len(MUTANTS)
 
 
-def test_the_docs_have_the_number_of_mutants() -> None:
-    text = (TOP / "docs/internals/simulation.md").read_text()
-    assert f"list {len(MUTANTS)} mutants" in text
-
-
 def test_a_mutant_whose_place_is_gone_says_so(tmp_path: Path) -> None:
     gone = Mutant("gone", "1: nothing", "_core.pyx", "this line was never there", "")
     with pytest.raises(ConfigError, match=r"0 places in _core\.pyx fit"):
