@@ -199,7 +199,7 @@ def test_the_first_command_of_a_new_cluster_has_frames(nodes: int, first: Any) -
     async def main() -> None:
         node = cluster.node(1)
         assert await has_frames(node if first is Shop else await node.create_group("shop", kind="shop")) == {True}
-        assert (await node.status()).format == 7
+        assert (await node.status()).format == 8
 
     with SimCluster(first, kinds={"shop": Shop}, nodes=nodes, seed=1, on_alarm=lambda alarm: None) as cluster:
         cluster.run(main())

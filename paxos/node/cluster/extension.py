@@ -58,6 +58,8 @@ class OwnSchema(Protocol):
     machines: tuple[int, ...]
     checksum: str
     description: str
+    #: The declarations that an older cluster cannot have, each with the format that it needs.
+    needs: dict[str, int]
 
     def validate(self, kind: str, known: RecordedSchemas, *, lone: bool = False) -> list[str]:
         """Returns the warnings for this new class, or raises SchemaDiffers. ``lone``: it is at a developer's node."""

@@ -82,6 +82,7 @@ class KnownSchemas:
         self._validated_inputs: object = None  # the validation is repeated only when these change
         self._open_waits_until: int | None = None  # in ns; None: `open` does not wait for the verdict
         self._open_error: SchemaDiffers | None = None
+        self._is_prepared = False  # whether a new cluster has had its chance to raise the format
         self._recording: Task | None = None  # runs `_propose_records`
         self._offline_drops = (
             read_schemas(first.engine.files(), log.cluster_token, DROPS_FILE) if log.bootstrapped else {}
@@ -199,6 +200,17 @@ class KnownSchemas:
             )
         return None
 
+    def _missing_format(self, kind: str) -> SchemaDiffers | None:
+        """Returns why a new schema waits for the format of the cluster, or None. The upgrade ends that refusal."""
+        own, present = self.own[kind], self._first.agreed.format
+        for name, needed in own.needs.items() if own is not None and self.is_new(kind) else ():
+            if needed > present:
+                return SchemaDiffers(
+                    f"{name} needs format {needed}, but the cluster has format {present}. Run `paxos admin upgrade` while "
+                    "all nodes run this release of paxos, if necessary with the previous class"
+                )
+        return None
+
     def check_open(self) -> None:
         """Raises SchemaDiffers if the code does not fit. Call this before and after the first group restores its state."""
         self._refresh()
@@ -228,12 +240,14 @@ class KnownSchemas:
             return
         table = self._first.applier.machines.system.table
         used = {kind for kind in self._kinds.classes if table is not None and table.has_groups(kind)}
-        inputs = self.by_kind, self.own, used
+        inputs = self.by_kind, self.own, used, self._first.agreed.format, self._is_prepared
         if inputs == self._validated_inputs:
             return
         refusals = {}
         for kind, own in self.own.items():
             refusal = self._machine_mismatch(kind, own, used=kind in used) or self._refusal(kind)
+            if refusal is None and (self._is_prepared or self.by_kind):
+                refusal = self._missing_format(kind)
             if refusal is not None:
                 refusals[kind] = refusal
         self._validated_inputs = inputs
@@ -345,6 +359,8 @@ class KnownSchemas:
             await self._tasks.sleep(first.peers.stretch(ATTEMPT_SECONDS))
         if not self.by_kind:
             await self._prepare(first.peers.deadline(ATTEMPT_SECONDS, 4))
+            self._is_prepared = True
+        self.update(bootstrapped=True, has_caught_up=True)
         while kinds := self._kinds_to_record():
             with contextlib.suppress(PaxosError):  # the next round tries again
                 record = (self._unrecorded_drops(kinds[0]) or self._record_for(kinds[0])).encode()

@@ -104,11 +104,11 @@ class Versions:
         # Whether this process bootstraps the cluster, and no value was chosen since.
         self._is_new_cluster = not self.bootstrapped
         self._format_poll: Task | None = None
-        self._allowing_frames: Task | None = None
+        self._adopting: Task | None = None
         found = (re.fullmatch(BOOTSTRAP_FORMAT_FILE + "([0-9]{1,9})", name) for name in self._engine.files().names())
         self._bootstrap_format = max((int(match[1]) for match in found if match), default=0)
         self._catch_up_target: int | None = None  # after this many instances, the node has caught up
-        self.classes = KnownSchemas(first, running, tasks, kinds, self._allow_frames, on_loopback=on_loopback)
+        self.classes = KnownSchemas(first, running, tasks, kinds, self._adopt_format, on_loopback=on_loopback)
         self._last_state: object = None  # if this changes, all groups need an update
         self._promotable = ANY_LEARNER_ID  # the last argument of `promote_only`
         self._reporting: Task | None = None
@@ -208,7 +208,8 @@ class Versions:
     async def _note_bootstrap_format(self) -> None:
         """Asks the other first members for their formats. If that fails, the cluster needs ``upgrade()`` like an old one."""
         others = {node for node, _ in self.members()} - {self._first.node_id}
-        if not await self._poll(lambda: others <= self._reports.keys(), self._tasks.now() + MAX_WAIT_NS, ask=True):
+        deadline = self._tasks.now() + MAX_WAIT_NS
+        if not await self._poll(lambda: others <= self._reports.keys(), deadline, ask=True, first=POLL_SECONDS / 32):
             return
         known = min([self._first.agreed.newest_format, *(self._reports[node].format for node in others)])
         if known > self._first.agreed.format:
@@ -269,6 +270,7 @@ class Versions:
         state = (
             self.bootstrapped,
             self.starting,
+            agreed.format,
             agreed.in_force,
             agreed.versions.kinds,
             agreed.versions.entries,
@@ -287,16 +289,25 @@ class Versions:
         self._react_to_version_table()
         if not self.starting:
             self._warn_of_pending_upgrades()
-        is_due = self._first.agreed.format < FRAMES_FORMAT <= self._bootstrap_format and self.classes.by_kind
-        if is_due and self._first.leads() and (self._allowing_frames is None or self._allowing_frames.done()):
-            self._allowing_frames = self._tasks.start(self._allow_frames(self._tasks.now() + MAX_WAIT_NS))
+        is_due = self._first.agreed.format < self._typed_format() and (self.classes.by_kind or self.classes.refusals)
+        if is_due and self._first.leads() and (self._adopting is None or self._adopting.done()):
+            self._adopting = self._tasks.start(self._adopt_format(self._tasks.now() + MAX_WAIT_NS))
 
-    async def _allow_frames(self, deadline: int) -> None:
-        """Gives a new cluster the format for frames. If a member is down or has an older release, ``tend`` tries again."""
-        is_new = self._format_poll is not None and self._is_first_member()
-        if (is_new or self._bootstrap_format >= FRAMES_FORMAT) and self._first.agreed.newest_format >= FRAMES_FORMAT:
-            with contextlib.suppress(PaxosError):
-                await self._raise_format(FRAMES_FORMAT, deadline)
+    def _typed_format(self) -> int:
+        """Returns the format that a cluster with a typed class takes by itself, or 0. That closes no way back."""
+        agreed = self._first.agreed
+        if agreed.unbound and self.classes.refusals:  # the first class waits for a format, so nothing is stored yet
+            return agreed.newest_format
+        return min(self._bootstrap_format, agreed.newest_format) if self._bootstrap_format >= FRAMES_FORMAT else 0
+
+    async def _adopt_format(self, deadline: int) -> None:
+        """Gives a new cluster the format that all first members know. If one of them is down, ``tend`` tries again."""
+        with contextlib.suppress(PaxosError):
+            await self._poll(self._knows_bootstrap_format, deadline, first=POLL_SECONDS / 32)
+            await self._raise_format(self._typed_format(), deadline)
+
+    def _knows_bootstrap_format(self) -> bool:
+        return self._bootstrap_format > 0 or self._format_poll is None or self._format_poll.done()
 
     def _warn_of_pending_upgrades(self) -> None:
         table, alarms = self._first.agreed.versions, self._first.alarms
@@ -427,7 +438,7 @@ class Versions:
         if agreed.format >= needed:
             return True
         await catch_up(self._first, self._tasks, deadline)
-        await self._poll(lambda: self._format_poll is None or self._format_poll.done(), deadline)
+        await self._poll(self._knows_bootstrap_format, deadline)
         if agreed.format < needed:
             begun = self._tasks.now()
             await self._await_reports(lambda report: report.asked >= begun, deadline)

@@ -18,8 +18,8 @@ The checks cover each class that the state of any release has named, because a r
 A lone node and a restored cluster only warn of names and defaults, unless a new name may stand for a lost one.
 typed/tables/changes.py compares types and names.
 
-**The checksum** identifies a schema, and is the same on every Python. It covers stored names, types, defaults, indexes, events
-and signatures, but not the bodies of methods. Its first half leaves out the values of the defaults. Schemas with the same first
+**The checksum** identifies a schema, and is the same on every Python. It covers stored names, types, defaults, indexes, events,
+upkeep and signatures, but not the bodies of methods. Its first half leaves out the values of the defaults. Schemas with the same first
 half are *variants*, and count as one release. So a default such as ``datetime.now()`` does not make each start a new release.
 """
 
@@ -60,6 +60,7 @@ from paxos.typed.tables.names import (
     union_of,
     without_defaults,
 )
+from paxos.typed.tables.upkeep import UPKEEP_FORMAT, upkeep_of
 
 GUIDE: Final = "`paxos help change-your-code`"
 
@@ -79,6 +80,9 @@ class Schema:
         first_half = _checksum_of(bare_names, *bare_declarations)
         second_half = _checksum_of(self.description, *map(declarations_of, owners.values()))
         self.checksum = first_half + VARIANT_MARK + second_half
+        self.needs = {
+            f"{owner.__name__}.{name}": UPKEEP_FORMAT for owner in owners.values() for name in upkeep_of(owner)
+        }
 
     def validate(self, kind: str, known: RecordedSchemas, *, lone: bool = False) -> list[str]:
         """Returns the warnings for this new schema, or raises SchemaDiffers. ``lone``: the cluster is one node on loopback."""
@@ -327,6 +331,7 @@ def declarations_of(owner: type, default_text: Callable[[object], str] = exact) 
                 default = "" if each.required else f" = {default_text(each.default)}"
                 found[f"{noun} {name}/parameter {each.name}"] = each.shape.text + default
     found |= {f"event {shape.text}": "an event" for shape in rules.events.values()}
+    found |= {f"upkeep {name}": each.schema_text(owner, name) for name, each in upkeep_of(owner).items()}
     for seen in rules.asked, rules.stored:
         found |= {f"alias {name}": text for name, text in seen.aliases.items()}
         for cls in {**seen.classes, **seen.fields}:
