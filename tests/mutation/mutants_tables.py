@@ -87,9 +87,9 @@ TABLES = (
     Mutant(
         "index-misses-replaced-dict",
         "79: a command does not see that it has given a row another __dict__",
-        "typed/tables/_transaction.pyx:escapes_watcher",
-        "self.watched != <PyObject *>self.row and",
-        "False and",
+        "typed/tables/_transaction.pyx:compare_addresses",
+        "first[at].place[0] != first[at].own",
+        "False",
         hunt="test typed/tables/test_held_rows.py::test_a_lookup_sees_the_change_of_any_row_that_the_command_has_kept",
     ),
     Mutant(

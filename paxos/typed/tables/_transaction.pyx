@@ -48,7 +48,7 @@ from inspect import getattr_static
 from weakref import getweakrefcount
 
 from paxos.errors import VersionRefused
-from paxos.typed.codec.classes import describe
+from paxos.typed.codec.classes import describe, is_value
 from paxos.typed.codec.errors import Malformed, MissingResource, TooDeep, Unstorable
 from paxos.typed.tables.key_order import order_of
 from paxos.typed.tables.lacked_fields import parts_in, refuse_attribute_reset, refuse_reset
@@ -58,6 +58,7 @@ from paxos.typed.tables._keys import check_zones, encode_bound, has_datetimes
 
 cdef extern from "Python.h":
     object PyObject_GenericGetDict(object value, void *context)
+    PyObject **_PyObject_GetDictPtr(object value)
     Py_ssize_t references "Py_REFCNT"(PyObject *value)
     Py_ssize_t PyDict_GET_SIZE(object value)
     PyObject *item_at "PyList_GET_ITEM"(PyObject *items, Py_ssize_t at)
@@ -65,7 +66,6 @@ cdef extern from "Python.h":
     ctypedef enum PyDict_WatchEvent:
         pass
     int PyDict_AddWatcher(int (*callback)(PyDict_WatchEvent, PyObject *, PyObject *, PyObject *) except -1) except -1
-    bint PyDict_CheckExact(PyObject *value)
     int PyDict_Watch(int watcher, object watched) except -1
     int PyDict_Unwatch(int watcher, PyObject *watched) except -1
     PyObject *PyErr_GetRaisedException()
@@ -83,12 +83,19 @@ cdef enum:
     LARGE_ROW_BYTES = 100_000  # a slow-call warning names the table of a row this large
     LONGEST_KEY_BYTES = 0x10000  # of a key that a command adds
 
+cdef struct Addresses:
+    # Of a watched row, which may get another `__class__` or `__dict__`. Python reports neither, so each lookup compares them.
+    PyObject *row
+    void *cls
+    PyObject **place
+    PyObject *own
+
 cdef object MISSING = object()
 #: The placeholder for a new mutable row until the commit. No real row is encoded as empty bytes.
 cdef bytes PENDING = b""
 
 TRANSACTIONS = {}
-#: The HeldRow of each watched dict or tuple, by its address.
+#: The HeldRow of each watched dict, by its address.
 cdef dict WATCHED = {}
 cdef int WATCHER = PyDict_AddWatcher(_note_change)
 
@@ -106,8 +113,9 @@ cdef class HeldRow:
     cdef bytes before, stored   # the row's bytes in the table before it was held, and now
     cdef bint is_mutable, is_polled     # no watcher can see the fields of a polled row, so it always lags
     cdef tuple indexed          # the values of the fields, as the indexes have them; None: as in `before`
-    cdef PyObject *watched      # the dict or tuple that has the fields, while its next change makes the row lag; or NULL
-    cdef type watched_class
+    cdef PyObject *watched      # the dict that has the fields, while its next change makes the row lag; or NULL
+    cdef type watched_class     # None unless the row is in `store.compared`
+    cdef Py_ssize_t position    # there
 
     cdef str location(self, part):
         return self.store.location(self.key) + path_to(part, self.row)
@@ -204,33 +212,33 @@ cdef class HeldRow:
 
     cdef inline int unwatch(self) except -1:
         if self.watched != NULL:
-            if PyDict_CheckExact(self.watched):
-                PyDict_Unwatch(WATCHER, self.watched)
+            PyDict_Unwatch(WATCHER, self.watched)
             del WATCHED[<size_t>self.watched]
-            del self.store.watched[self.key]
             self.watched = NULL
+        if self.watched_class is not None:
+            self.store.stop_comparing(self)
         return 0
 
     cdef bint watch(self) except -1:
-        """Returns whether :meth:`lag` will precede the next change of an indexed field."""
+        """Returns whether :meth:`lag` will precede the next lookup after a change of an indexed field."""
         cdef bint is_free = references(<PyObject *>self.row) == 1 and not getweakrefcount(self.row)
         cdef bint has_dict = Py_TYPE(self.row).tp_dictoffset != 0
+        cdef Addresses now
         own = PyObject_GenericGetDict(self.row, NULL) if has_dict else self.row
         if not self.is_mutable or (is_free and references(<PyObject *>own) == 2):       # nobody has kept vars(row)
             return True
         self.is_polled = self.is_polled or not _can_watch(type(self.row), self.store.fields)
-        if self.is_polled or (has_dict and not (type(own) is dict and self.store.has_values(own, self.indexed))):
-            return False
-        if WATCHED.setdefault(<size_t><PyObject *>own, self) is not self:       # it may be under two keys for now
-            return False
-        self.watched, self.watched_class, self.store.watched[self.key] = <PyObject *>own, type(self.row), self
-        return type(own) is not dict or PyDict_Watch(WATCHER, own) == 0
-
-    cdef inline bint escapes_watcher(self) except -1:
-        """Whether the row has got another `__class__` or `__dict__`. Python reports neither."""
-        if type(self.row) is not self.watched_class:
-            return True
-        return self.watched != <PyObject *>self.row and PyObject_GenericGetDict(self.row, NULL) is not <object>self.watched
+        if self.is_polled or type(own) is not dict:
+            return not (self.is_polled or has_dict)
+        if not self.store.has_values(own, self.indexed) or WATCHED.setdefault(<size_t><PyObject *>own, self) is not self:
+            return False        # it may be under two keys for now
+        self.watched = <PyObject *>own
+        if has_dict and not access_of(self.row).is_value:
+            now = Addresses(<PyObject *>self.row, Py_TYPE(self.row), _PyObject_GetDictPtr(self.row), self.watched)
+            self.store.addresses.extend((<char *>&now)[:sizeof(now)])
+            self.watched_class, self.position = type(self.row), len(self.store.compared)
+            self.store.compared.append(self)
+        return PyDict_Watch(WATCHER, own) == 0
 
     cdef bint release(self) except -1:
         """Stores and forgets the row, if no code can tell. Returns whether it did."""
@@ -256,11 +264,11 @@ cdef class HeldRow:
 
 @lru_cache(maxsize=1024)
 def _can_watch(cls, tuple names):
-    """Whether the objects of a class keep these attributes in a dict or a tuple. Python reports no change of a slot."""
+    """Whether the objects of a class keep these attributes in a dict, or are frozen. Python reports no change of a slot."""
     if issubclass(cls, dict):
         return cls is dict
     if not cls.__dictoffset__:
-        return issubclass(cls, tuple)
+        return is_value(cls)
     return not any([hasattr(type(getattr_static(cls, name, None)), "__get__") for name in names])
 
 
@@ -436,7 +444,8 @@ cdef class RowStore:
     cdef list followed          # the TrackedRows of the keepers, once they have been told of changes; or None
     cdef dict held              # by the encoded key
     cdef dict lagging           # a part of `held`; None: any of them may lag
-    cdef dict watched           # the part of `held` that waits for a watcher
+    cdef list compared          # the watched rows that are neither frozen nor plain dicts
+    cdef bytearray addresses    # their Addresses, side by side for a fast loop
     cdef Rows original          # the rows as they were at the beginning; None until a changed row is released
     cdef Rows added             # for each key that was added during a loop: the value of `additions` then; or None
     cdef set deleted            # the keys whose rows were deleted, if rows may have hidden values; or None
@@ -444,7 +453,7 @@ cdef class RowStore:
 
     def __init__(self, TableTransaction transaction not None, name, str stored_name, key_type, str key_text, shape, specs):
         self.transaction, self.name, self.key_type, self.key_text = transaction, name, key_type, key_text
-        self.codec, self.moved, self.watched = transaction.codec, {}, {}
+        self.codec, self.moved, self.compared, self.addresses = transaction.codec, {}, [], bytearray()
         self.rows, self.held, self.has_datetimes, self.shape = Rows(), {}, has_datetimes(key_type), shape
         self.weight = zlib.crc32(stored_name.encode()) | 1
         self.specs, self.indexes, self.fields = {each.name: each for each in specs}, [], ()
@@ -744,14 +753,33 @@ cdef class RowStore:
         cdef HeldRow held
         if self.lagging is None and (len(self.held) > FEW_ROWS or self.transaction.least_allowance < 0):
             self.lagging = self.held.copy()
-        for held in [each for each in self.watched.values() if (<HeldRow>each).escapes_watcher()]:
-            held.lag()
+        self.compare_addresses()
         for held in [*(self.held if self.lagging is None else self.lagging).values()]:
             held.reindex(held.moves())
             if self.lagging is not None and held.watch():
                 del self.lagging[held.key]
         if self.lagging is not None:
             self.lagging = self.lagging.copy()      # a loop over a dict also passes its deleted items
+        return 0
+
+    cdef int compare_addresses(self) except -1:
+        cdef Addresses *first = <Addresses *><char *>self.addresses
+        cdef Py_ssize_t at
+        cdef list escaped = []
+        for at in range(len(self.compared)):
+            if first[at].row.ob_type != first[at].cls or first[at].place[0] != first[at].own:
+                escaped.append(self.compared[at])
+        for held in escaped:
+            (<HeldRow>held).lag()
+        return 0
+
+    cdef int stop_comparing(self, HeldRow held) except -1:
+        cdef Addresses *first = <Addresses *><char *>self.addresses
+        cdef HeldRow last = self.compared.pop()
+        if last is not held:
+            self.compared[held.position], first[held.position], last.position = last, first[last.position], held.position
+        del self.addresses[len(self.compared) * sizeof(Addresses):]
+        held.watched_class = None
         return 0
 
     cdef inline list tracked(self):

@@ -31,6 +31,11 @@ class Slotted:
     code: int
 
 
+@dataclass(frozen=True, slots=True)
+class FrozenSlotted:
+    code: int
+
+
 @dataclass
 class SlottedWithDict(Slotted):
     note: str = ""
@@ -104,7 +109,7 @@ def assign_while_an_exception_passes(row: Any, code: int) -> None:
     [
         *((cls, assign) for cls in (Plain, Slotted, SlottedWithDict, Struct, Model, Validating)),
         *((cls, assign_and_keep_the_dict) for cls in (Plain, Model, Validating, ValidatingDataclass)),
-        *((cls, replace_and_keep_the_dict) for cls in (Plain, Frozen, Model)),
+        *((cls, replace_and_keep_the_dict) for cls in (Plain, Model)),
         (Model, initialize_and_keep_the_dict),
         (Validating, assign_while_an_exception_passes),
         (Plain, lambda row, code: vars(row).update(code=code)),
@@ -152,22 +157,16 @@ class OtherPlain:
     code = property(lambda _: -1)
 
 
-class OtherNamed(tuple[int]):
-    __slots__ = ()
-    code = -1
-
-
-@pytest.mark.parametrize(("cls", "other"), [(Plain, OtherPlain), (Named, OtherNamed)])
-def test_a_lookup_sees_that_a_row_has_got_another_class(cls: Any, other: Any) -> None:
-    store, rows = machine_with(cls), [cls(key) for key in range(COUNT)]
+def test_a_lookup_sees_that_a_row_has_got_another_class() -> None:
+    store, rows = machine_with(Plain), list[Any](map(Plain, range(COUNT)))
 
     def command() -> None:
         store.rows.update(enumerate(rows))
         for row in rows:
             assert -1 not in store.by_code
-            row.__class__ = other
+            row.__class__ = OtherPlain
             assert -1 in store.by_code
-            row.__class__ = cls
+            row.__class__ = Plain
 
     run(store, command)
 
@@ -203,7 +202,7 @@ def test_an_object_under_two_keys_moves_both_entries() -> None:
     assert [*store.by_code] == [-1, *range(1, COUNT + 1)]
 
 
-@pytest.mark.parametrize("base", [Plain, Model, Validating, Named, Slotted])
+@pytest.mark.parametrize("base", [Plain, Model, Validating, Named, FrozenSlotted, Slotted])
 def test_lookups_read_each_row_a_few_times(base: Any) -> None:
     reads = 0
 
