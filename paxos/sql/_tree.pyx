@@ -1,4 +1,4 @@
-"""Hash trees in a file of slots. See the .pyi stub for the API, and docs/internals/sql-format.md for the file format.
+"""Hash trees in a file of slots. See the .pyi stub for the API, and docs/internals/value-format.md for the file format.
 
 The pages are the leaves, at level 0. A change copies the path to the root, so no slot of an earlier state is overwritten.
 

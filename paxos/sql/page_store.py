@@ -1,4 +1,4 @@
-"""The file in which a node keeps the pages of a database. docs/internals/sql-format.md describes it.
+"""The file in which a node keeps the pages of a database. docs/internals/value-format.md describes it.
 
 A commit writes only free slots, and does not sync: the node can replay it from the log. ``_tree.pyx`` has the trees and the
 slots. This module decides when a state becomes durable, and when the file shrinks.

@@ -1,4 +1,4 @@
-"""The protocol between connection and node: pages, their differences, and the write lock. See docs/internals/sql-format.md.
+"""The protocol between connection and node: pages, their differences, and the write lock. See docs/internals/value-format.md.
 
 A *base* identifies a state of the database; see :func:`following`. A *position* counts its commits. Each :class:`SqlCall` is
 described at the method of the same name in :mod:`paxos.sql.database`.

@@ -37,7 +37,7 @@ def upload(bare: Bare, numbers: range, size: int | None = None) -> None:
         assert bare.run("write", 1, following(base, packed, None), pack([]), size, True)[0] == WriteOutcome.DONE
 
 
-# -- docs/internals/sql-format.md
+# -- docs/internals/value-format.md
 
 
 def test_the_bytes_are_those_of_the_reference(tmp_path: Path) -> None:

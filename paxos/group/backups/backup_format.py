@@ -1,4 +1,4 @@
-"""Encodes and decodes backups; see docs/internals/backup-format.md.
+"""Encodes and decodes backups; see docs/internals/checkpoint-format.md.
 
 A backup is a series of records, so it can be written and read in one pass. The reader treats it as untrusted input.
 """

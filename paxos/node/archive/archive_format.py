@@ -1,4 +1,4 @@
-"""The objects of an archive: their names, their bytes, and their encryption; see docs/internals/backup-format.md.
+"""The objects of an archive: their names, their bytes, and their encryption; see docs/internals/checkpoint-format.md.
 
 An *archive* is the continuous backup of a cluster for point-in-time recovery, like PostgreSQL's WAL archive with its base
 backups. archiver.py writes it, and offline/backups reads it. No object is ever changed. Each has a *head*, which can be read

@@ -23,7 +23,7 @@ from paxos.remote.client import admin_calls
 from paxos.remote.rpc import rpcs
 from paxos.remote.rpc.cluster_identity import Identity
 from paxos.remote.rpc.replies import encode
-from paxos.remote.rpc.rights import ANY_USER
+from paxos.remote.server.handlers import CALLS
 from sources import TOP
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("patient_clients")]
@@ -287,16 +287,7 @@ async def test_a_backup_ends_with_its_connection_its_task_and_its_client(tmp_pat
             await until(lambda: len(one.transports) <= 1, "its connection has ended")
 
 
-def test_the_page_on_the_protocol_has_each_rpc() -> None:
-    page = (TOP / "docs/internals/client-protocol.md").read_text().replace("`", "")
-    page = page.partition("## Calls without values")[2]
-    rows = [[cell.strip() for cell in line.split("|")[1:-1]] for line in page.splitlines() if line.startswith("|")][2:]
-    where = {
-        rpcs.RpcEffect.NONE: "again",
-        rpcs.RpcEffect.REPEATABLE: "again",
-        rpcs.RpcEffect.CLUSTER: "any",
-        rpcs.RpcEffect.NODE: "one",
-    }
-    assert [(name, fields, right.upper().encode() or ANY_USER, node) for name, fields, _, right, node in rows] == [
-        (name, ", ".join(rpc.arguments), rpc.right, where[rpc.effect]) for name, rpc in rpcs.RPCS.items()
-    ]
+def test_the_page_on_the_protocol_has_each_call_that_is_no_rpc() -> None:
+    listing = (TOP / "docs/internals/client-protocol.md").read_text().partition("\n## Calls\n")[2].split("```")[1]
+    listed = {line.split()[0] for line in listing.splitlines()[1:]}
+    assert listed == {name.decode() for name in CALLS} - rpcs.RPCS.keys()
