@@ -46,13 +46,9 @@ def test_all_messages_are_listed_and_documented_with_their_fields() -> None:
     classes = {cls for cls in vars(messages).values() if isinstance(cls, type) and issubclass(cls, Message)}
     assert classes - {Message, AnswerMessage} == set(ALL)
     page = (TOP / "docs/internals/wire-format.md").read_text().partition("## Messages inside PEER_MESSAGE")[2]
-    documented: dict[str, list[str]] = {}
-    fields: list[str] = []
-    for names, field in re.findall(r"^\| ?(`.*?`)? \| ?(\w*) \|", page, re.MULTILINE):
-        if names:
-            fields = []
-            documented |= dict.fromkeys(re.findall(r"\w+", names), fields)
-        fields += field.split()
+    listings = "".join(re.findall(r"```text\n(.*?)```", page, re.DOTALL))
+    entries = [re.sub(r":\S+", "", entry).split() for entry in re.split(r"\n(?=\S)", listings)]
+    documented = {name: fields for name, *fields in entries}
     assert documented == {cls.__struct_config__.tag: list(cls.__struct_fields__) for cls in ALL}
     assert encode(Piece(QUESTION, b"data")) == b"\x93\xa5Piece\x94\xa8AskPiece\x07\x01\x02\xc4\x04data"
 
