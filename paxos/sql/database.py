@@ -1,4 +1,4 @@
-"""The state machine of a database. It stores pages, and runs no SQL of the user. docs/explanation/sql.md says why.
+"""The state machine of a database. It stores pages, and runs no SQL of the user. docs/explanation/protocol.md says why.
 
 A client runs SQLite on a state of the *store*, the node's file of pages, and proposes the pages that it has changed. The *base*
 identifies a state: it is the group's epoch, which rises at each restore or recovery, and a hash of all writes. A write is
