@@ -40,7 +40,7 @@ STOPS = {
 
 def test_each_invariant_has_a_mutant_and_a_row_in_the_docs() -> None:
     sources = "".join(path.read_text() for path in (TOP / "paxos").rglob("*.pyx"))
-    page = (TOP / "docs/internals/invariants.md").read_text()
+    page = (TOP / "docs/explanation/protocol.md").read_text()
     assert sorted(re.findall(r'\binvariant\(r, "(.+?)"', sources)) == sorted(STOPS)
     assert re.findall(r"^\| `(.+?)`", page, re.MULTILINE) == list(STOPS)
     assert all(map(find, STOPS.values()))

@@ -1,7 +1,7 @@
 """Examines what is left of a cluster that has lost its majority for good. Finds the values that can be kept, and the
 instances that may be lost.
 
-docs/explanation/membership.md explains the recovery for users. :mod:`paxos.offline.recovery.recoverable_values` decides
+docs/explanation/protocol.md explains the recovery for users. :mod:`paxos.offline.recovery.recoverable_values` decides
 for each group what can be kept. The names of the groups come from the table of groups, which is state of the first group.
 """
 

@@ -1,6 +1,6 @@
 """Decides for one group of a lost cluster which values can be kept, and which instances may be lost.
 
-docs/explanation/membership.md explains the recovery for users. This text gives the reasons for the
+docs/explanation/protocol.md explains the recovery for users. This text gives the reasons for the
 code. "Here" means: in one of the given directories. Three names are used:
 
 - q is the quorum: the number of voters in a majority.
