@@ -152,7 +152,7 @@ class StateMachine:
     _paxos_on_all_nodes: ClassVar[bool] = False  # see `belongs_on_all_nodes`
 
     # Private methods have a prefix, so that no helper of a subclass replaces them by accident.
-    # docs/internals/architecture.md lists those that typed classes, recipes, sql and kv may use.
+    # tests/ci/static_analysis/interfaces.py lists those that typed classes, recipes, sql and kv may use.
 
     def _paxos_check(self) -> None:
         """Raises ConfigError if this object has a mistake that can be found before any value is applied.

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 import paxos
+from ci.static_analysis.interfaces import INTERFACES
 from sources import TOP, imports
 
 #: From the top down. A module belongs to the longest name that fits it. "" has the modules of ``paxos/`` itself.
@@ -179,30 +180,6 @@ def test_roles_of_the_protocol_do_not_import_each_other() -> None:
 
 # -- what is built on top
 
-ON_TOP = ("recipes", "sql", "kv")
-PAGE = "docs/internals/architecture.md"
-#: The command line may import these besides the public names.
-FOR_CLI = {
-    *(f"paxos.{name}" for name in (*ON_TOP, "__version__", "errors", "config", "metrics", "offline", "testing")),
-    "paxos.alarm",  # for the list in `paxos help`
-    "paxos.logger.indented",  # `paxos run` also writes the records of other loggers
-    "paxos.listening.listen",  # the port for Redis opens before its node
-    "paxos.syscalls",  # no other module may make these system calls
-    "paxos.group.tasks.background.in_thread",
-    "paxos.group.tasks.children",
-    "paxos.group.tasks.garbage",  # only the command line owns its process
-    "paxos.native.engine._running.end_process_after",
-    "paxos.native.engine.formats.NEWEST_FORMAT",  # `paxos admin upgrade` may have asked a node of an older release
-    "paxos.api.node.on_waiting",  # only the command line reports to systemd
-    "paxos.node.bootstrap.answering_cluster",  # only the command line has the addresses of the cluster that it replaces
-    "paxos.remote.client",  # for the calls of RPCS that the public classes do not offer
-    "paxos.remote.rpc",
-    "paxos.remote.server",
-    "paxos.remote.metrics.health",
-    "paxos.status.FailedValue",  # the answer to NEXTFAILURE
-    "paxos.group.members.placement",  # the answer to PLANMOVES
-    "paxos.group.members.leadership",  # the limit of leases, and their flag in a log
-}
 #: An import of Python or Cython, which may have several lines.
 IMPORT = re.compile(
     r"^ *((?:from +[\w.]+ +c?import|c?import(?= .*\bpaxos\b)) +(?:\([^)]*\)|(?:.*\\\n)*.*))", re.MULTILINE
@@ -211,18 +188,6 @@ IMPORT = re.compile(
 
 def within(name: str, outer: str) -> bool:
     return f"{name}.".startswith(f"{outer}.")
-
-
-def interface(folder: str) -> set[str]:
-    """The hooks and the dotted names that the tables of ``PAGE`` give to a folder."""
-    title = "typed classes" if folder == "typed" else "recipes, sql and kv"
-    section = (TOP / PAGE).read_text().split(f"### The interface for {title}")[1].split("\n#")[0]
-    given: set[str] = set()
-    for row in re.findall(r"^\| (`.*)\|.*\|$", section, re.MULTILINE):
-        folders, first, *rest = (re.findall(r"`(.+?)`", cell) for cell in row.split("|"))
-        if folder in folders:
-            given.update([f"{first[0]}.{name}" for names in rest for name in names] or first)
-    return given
 
 
 @cache
@@ -264,17 +229,16 @@ def private_uses(path: Path, text: str) -> set[str]:
 
 
 def beyond(used: set[str], folder: str) -> set[str]:
-    given = FOR_CLI if folder == "cli" else interface(folder)
-    return {name for name in used if not any(within(name, each) for each in given)}
+    return {name for name in used if not any(within(name, each) for each in INTERFACES[folder])}
 
 
-@pytest.mark.parametrize("folder", ["typed", *ON_TOP, "cli"])
+@pytest.mark.parametrize("folder", INTERFACES)
 def test_folders_on_top_use_only_public_names_and_their_interface(folder: str) -> None:
     files = [path for path in sources() if path.is_relative_to(TOP / "paxos" / folder)]
     used = {name for path in files for name in private_uses(path, path.read_text())}
-    assert not beyond(used, folder), f"use public names, or extend the interface in {PAGE} (FOR_CLI for cli)"
-    unused = {each for each in interface(folder) if not any(within(name, each) for name in used)}
-    assert not unused, f"delete these from {PAGE}"
+    assert not beyond(used, folder), "use public names, or extend interfaces.py beside this test"
+    unused = {each for each in INTERFACES[folder] if not any(within(name, each) for name in used)}
+    assert folder == "cli" or not unused, "delete these from interfaces.py"
 
 
 @pytest.mark.parametrize(
