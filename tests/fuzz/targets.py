@@ -1,4 +1,30 @@
-"""The fuzz targets. docs/internals/simulation.md says what each of them checks."""
+"""The fuzz targets.
+
+A fuzzer cannot guess a checksum, so the targets repair it unless the input asks for a wrong one. Besides memory safety, they
+check:
+
+    frames      a decoded membership encodes to the same bytes
+    pieces      intact pieces reassemble into the frame, and only received bytes take memory
+    bootstrap   after forged frames, each of three empty nodes knows its own index among the members
+    segments    recovery erases only bytes after the end of the log
+    records     a replica can be restored from the records, or refuses them
+    manifests   a manifest encodes to the same bytes again, and no path leaves its directory
+    resp        the commands do not depend on how the bytes arrive
+    service     the fast path of the key-value service has the results of the general path
+    replica     three replicas send valid frames, and choose the same values unless a frame was forged
+    values      a typed value raises only the documented errors
+    changes     the state after the changes of a write set survives a snapshot
+    write_sets  a node can save and restore the new state, or it names the record to skip
+    tables      each row of a snapshot is found once, and can be deleted
+    arguments   a node can apply each call that it admits, and can save and restore the new state
+    backups     each error is a PaxosError
+    serve, redis, metrics, peers
+                the node still works, and logs no unexpected exception. Only an observer that lies may stop it
+    replies     the call of a real client ends with a result or a documented error, and the client logs no exception
+
+The targets from ``values`` on also check the cost of each input; see ``costs``. Those limits allow for the sanitizers, and find
+quadratic work only in the inputs of ``--large``.
+"""
 
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -3,6 +3,10 @@
 A run is a row of *episodes*. In each, something happens to one node, and then some nodes talk. These are mostly a bare majority,
 so the others know nothing of it. The talk is often cut after a few frames or instances. It mostly loses the frames that would
 depose a leader.
+
+Each round of the search has a *subject*, such as changes or leases. Two incarnations of one node can run at once: the old one
+keeps its memory, its disk and its lease, and votes until it learns of the new one. Each run has an *endgame*, in which old
+frames arrive again, open calls complete, and a lagging leader fetches single instances and is asked for reads.
 """
 
 from collections.abc import Callable, Iterable, Sequence

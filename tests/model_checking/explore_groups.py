@@ -11,7 +11,10 @@ for each fault at each moment, and for a crash in each call that changes a disk.
 runs finds the moments for the second fault.
 
 The search is exhaustive only in the faults. One seed decides on the delays, and on the sectors that a torn write keeps.
-docs/internals/simulation.md lists what is checked and what is left out.
+
+The safety checker checks each group after every event, and no restart may set a log aside. At the end, each node must vote in
+each group, and apply a new value there. All processes must have applied the same values in the same order, each once, and none
+of the other group. docs/internals/simulation.md lists what is left out.
 """
 
 import sys

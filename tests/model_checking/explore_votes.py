@@ -6,6 +6,9 @@ separates alternatives, and the search of ``explore_groups`` plays all their com
 *moment*: a node gets a kind of message of the vote from another node for the first time.
 
 The checks use only what the state machines compute, what the nodes send, and what callers see. They count majorities themselves.
+
+A value must be skipped only after a majority has agreed, and no node may apply it after it has agreed. In the end, each node
+serves the same state or has stopped. No right node stops, and a restart with the right code repairs the others.
 """
 
 import asyncio

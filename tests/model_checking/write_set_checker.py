@@ -1,4 +1,10 @@
-"""Checks the log of ``explore_write_sets``. It runs each call of a valid write set again, on plain objects."""
+"""Checks the log of ``explore_write_sets``. It runs each call of a valid write set again, on plain objects.
+
+- Each outcome and each read fits the order of the log, and so does the number of events. No node fails at a write set.
+- A call runs at most once. It never runs after a refusal, or after its key has got another outcome.
+- From the moment at which a call is sent, the steady time runs no faster than the true time. So no lease ends early.
+- A timer runs once, in the first write set after its time, unless it pauses.
+"""
 
 from contextlib import suppress
 from copy import copy

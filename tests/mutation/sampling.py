@@ -1,4 +1,8 @@
-"""Draws a sample of generated mutants, runs the related tests of `make test-all` on each, and lists the survivors."""
+"""Draws a sample of generated mutants, runs the related tests of `make test-all` on each, and lists the survivors.
+
+The tool records once which tests reach each line, and runs only those of the changed line: first the quick ones, then the slow
+ones. A mutant is caught if a test fails with it, passes without it, and fails with it again.
+"""
 
 import argparse
 import contextlib

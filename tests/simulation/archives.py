@@ -2,6 +2,9 @@
 
 The run copies the archive at random times. At its end, it restores random moments from these copies and from the last archive.
 Only then is the history complete: an archive may have values that no node has applied yet.
+
+Restored values, results and states must equal those of the nodes. No object may be corrupt, nothing in the window may expire
+(rule 76), and each gap needs an alarm. After the faults, the archive must get the newest state of each living group.
 """
 
 import random

@@ -7,6 +7,14 @@ calls that ``paxos inspect history`` finds in the write sets.
 Half of the runs also have overload: bursts of slow calls with short timeouts, and slow timers.
 Some of these have it in many groups at once.
 A quarter of the runs have *crowds* of clients, whose writes a node holds for a group commit.
+
+These promises must hold:
+
+- No value is applied twice, and a key has at most one applied value. Each result comes from that execution.
+- Each error tells the truth: after ``Refused`` the value is never applied, and after ``Applied`` it has been.
+- Each answer of ``abandon`` is still true at the end.
+- The values of ``execute_many`` keep their order. Each call, and each read, follows all calls that returned before it began.
+- Each call ends soon after its time limit. After the faults, each client can write, and each timer works off its backlog.
 """
 
 import asyncio

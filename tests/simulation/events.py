@@ -2,6 +2,18 @@
 
 Each group has the state machines of some features. A :class:`Scene` has the users of one of them, and their checker. After the
 faults, all users must recover. Then each change must reach them at once, so that no timer can cover for a lost wake-up.
+
+These promises must hold:
+
+    subscriptions  No event is lost, doubled or out of order. EventsLost comes only after a node has dropped the next event.
+    Lock           No lock has two holders, unless one ignores its cancellation. Tokens rise. Waiters get a lock in order.
+    Queue          Each job is done, or is a dead letter after its last attempt. None comes before its delay, or after its ack.
+    Dict           No value comes twice or out of order. The copy of each watch ends equal to the dict.
+    Outbox         Each effect is carried out. Its id is stable, and no other effect has it.
+
+A steady clock that jumps ahead ends leases and delays early. A lock may then have two holders, but tokens must not repeat. Some
+leases outlast the run, and none of these may be held at the end. A caller that waits at a node which is cut off must move to
+another one, or get an error.
 """
 
 import asyncio

@@ -2,6 +2,9 @@
 
 Each write has a number, and appends it to the *marks* of all cards that it changes. So the last cards show each write that was
 lost, repeated or torn. In most runs, the nodes go back and forth between two releases, of which only one knows all fields.
+
+A change must overwrite no newer write, and erase no field that its caller, its reading node or the leader does not know. A
+unique index must have each row once, under its present value.
 """
 
 import asyncio

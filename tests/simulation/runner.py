@@ -20,6 +20,18 @@ There are eleven workloads. ``registers`` proposes bytes below the public API, a
 ``zones`` is the service on nine nodes in three zones, with groups that move: see :mod:`simulation.zones`.
 
 A run in which nothing happens proves nothing, so an outcome also reports what happened.
+
+**After the faults,** the simulator only starts the nodes that are down, as a service manager does. Then these things must
+happen, each within its time limit below:
+
+- Every node answers a proposal, all nodes have the same values, and all voters get their votes back.
+- In the calm cluster, each node answers proposals and reads at once, also in a group that has slept.
+- Each voter can take over the leadership, unless it has priority 0. Proposals during the hand-over get their answers.
+- Each node makes a checkpoint again. It gives up one that hangs, and raises an alarm.
+- Each log gets a seal and returns within its budget, and none is corrupt. Clones of nodes have changed nothing.
+
+At all times, a node ends its own process only for a reason in ``ENDS`` of :mod:`paxos.testing.faults`. A node with a full disk
+gives up the leadership, and goes on running.
 """
 
 import asyncio

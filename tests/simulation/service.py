@@ -8,6 +8,15 @@ Each state machine lists all that it has applied. At the end, ``check`` compares
 
 The workload ``files`` is the same service with its state on disk: see :mod:`simulation.disk_ledgers` and
 :mod:`simulation.upgrades`.
+
+In each group, these promises must hold:
+
+- Each request is applied at most once, and all its answers come from that execution. A refused request is never applied.
+- A read shows all that any client has seen before. So does the exception of a command, and its state must have existed.
+- The times never go back, and each timer fires. Between two requests, no more steady time passes than real time.
+- The newest schema among the voters comes to lead. At the end, each voter serves the last release.
+- All voters end with the same state, and each tenant with its configured number of voters.
+- Each call ends before its time limit, also at a node that closes.
 """
 
 import asyncio

@@ -2,6 +2,12 @@
 
 They use the commands of the database, and read the stores of the nodes, as :mod:`paxos.sql.session` and its connections do. They
 run no SQL, and have no threads. Some writers die, some are too slow, and some ignore the write lock.
+
+These promises must hold:
+
+- A commit is applied only to the state that its writer has read. A refused commit is never applied.
+- Each reader finds exactly the pages of the commits so far, with all that any caller has seen. All nodes end with equal pages.
+- No writer overtakes another in the queue. After the faults, dead writers do not keep a new one from the write lock.
 """
 
 import asyncio

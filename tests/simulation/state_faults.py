@@ -1,4 +1,8 @@
-"""Faults that hit the state on disk. The workloads ``files`` and ``sql`` add them to the faults of their schedule."""
+"""Faults that hit the state on disk. The workloads ``files`` and ``sql`` add them to the faults of their schedule.
+
+A node may set its state aside only if such a fault has hit it, because a needless repair would hide a bug. The one exception is
+a state with a value that the log has lost in a crash.
+"""
 
 import asyncio
 import random

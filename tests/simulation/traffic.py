@@ -1,4 +1,8 @@
-"""Loads that fill the links of a cluster of ``Registers``, and their checkers: bytes, elections and reads."""
+"""Loads that fill the links of a cluster of ``Registers``, and their checkers: bytes, elections and reads.
+
+During a burst, no call may fail, and no node may begin an election, except after a hand-over. No node may be sent much more
+than the bytes of the values. All calls must end within the time that the values need to cross the slowest link twice.
+"""
 
 import random
 from collections import Counter

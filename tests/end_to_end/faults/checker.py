@@ -1,4 +1,12 @@
-"""Makes the histories for Porcupine from the recorded calls, and the controls: falsified histories that it must reject."""
+"""Makes the histories for Porcupine from the recorded calls, and the controls: falsified histories that it must reject.
+
+A *history* has the calls of one model in a few seconds, or all claims of the lock.
+
+- A transaction is one operation, so the check is one of strict serializability.
+- A refused write must have no effect. A stale read and a failed transaction must see a state that has existed.
+- The exception of a command or a query counts as a read of the state that it shows.
+- A read in a request counts from the start of its block or the block's last write, but from at most 100 ms before its call.
+"""
 
 import copy
 import json

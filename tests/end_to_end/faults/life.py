@@ -1,4 +1,9 @@
-"""The life of one cluster: its start, what must hold after each round, and its end. No verdict depends on a time but DEADLINE."""
+"""The life of one cluster: its start, what must hold after each round, and its end. No verdict depends on a time but DEADLINE.
+
+While only a minority has faults, the other nodes must take writes. After each round, all nodes must vote, the callers must
+write, even stale reads must show new data, and workers must read locally again. An error that no fault explains fails the run.
+At the end, ``integrity_check`` must pass, and all nodes must have the same database and the same values.
+"""
 
 import contextlib
 import itertools
