@@ -71,7 +71,7 @@ class ClientBatch:
     """On the engine's clock, in ns."""
     lifetime_start: Final[int]
     key_expiry: Final[int]
-    """After the first attempt has begun, these two are the ``Expiry`` of a call without a time limit."""
+    """After the first attempt has begun, these two are the ``CallExpiry`` of a call without a time limit."""
 
     def __init__(
         self,

@@ -89,7 +89,7 @@ def _outcome(found: object, request: Request | None) -> object:
     return VersionRefused(found.why) if type(found) is Refusal else found
 
 
-class Expiry(NamedTuple):
+class CallExpiry(NamedTuple):
     """The steady times in ns that all attempts of one call share; see :mod:`paxos.group.system.key_table`."""
 
     lifetime_start: int
@@ -154,7 +154,7 @@ class NodeWrite(RetriedWrite):
 
     # -- the identity
 
-    async def latest_expiry(self) -> Expiry:
+    async def latest_expiry(self) -> CallExpiry:
         """Returns the expiry of a call with a key and without a time limit. The record of a later ``abandon`` outlives it.
 
         The first call of a process in a group proposes an empty record, to learn the steady time of the group. So does a call
@@ -171,19 +171,19 @@ class NodeWrite(RetriedWrite):
                 lifetime = min(lifetime, self._lifetime())
             now = versions.timestamps.steady_bound(group)  # an upper bound; None: this process has had no answer yet
             if now is not None and (has_asked or now <= seen + lifetime // 2):
-                return Expiry(max(now, seen, 1), seen + lifetime)  # the clock of this node may be slow
+                return CallExpiry(max(now, seen, 1), seen + lifetime)  # the clock of this node may be slow
             try:
                 await self.propose([ASK_TIME])
             except OutcomeUnknown:  # only of the empty record
                 raise group.state.refusal(None) or NotAvailable(NO_MAJORITY) from None
             has_asked = True
 
-    async def choose_expiry(self) -> Expiry:
+    async def choose_expiry(self) -> CallExpiry:
         length = round(max(self.retry.until - self.now(), 0) * 1e9)
         now, latest = await self.latest_expiry()
         if not self.calls.keys and self._lifetime is None:
             latest = now + MAX_EXPIRY_NS
-        return Expiry(now, min(now + length + MARGIN_NS, latest))
+        return CallExpiry(now, min(now + length + MARGIN_NS, latest))
 
     def open_ticket(self) -> Ticket:
         def new_id() -> bytes:

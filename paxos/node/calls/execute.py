@@ -27,7 +27,7 @@ from paxos.group.tasks.completion import Completion, Then, Uncancellable, in_bat
 from paxos.group.tasks.runner import Future, run_call
 from paxos.machine.calls import Outcome, required_key
 from paxos.native.engine._receiver import raw_size
-from paxos.node.calls.attempts import Expiry, NodeWrite, keyed_chunk
+from paxos.node.calls.attempts import CallExpiry, NodeWrite, keyed_chunk
 from paxos.node.node_runtime import NodeRuntime
 
 #: The bytes that the record adds to a batch without keys, and to a single value with a key.
@@ -95,7 +95,7 @@ class Sender(FastSender):
         calls = OneCall(batch.completions[0], batch.deadlines[0], batch.values) if batch.is_list else batch
         write, first = NodeWrite(self.node, self.group, self.watcher, calls, batch.machine), Future[Answer]()
         write.adopt(
-            write.results_of(write.noted(first, proposed_at), batch.keys), ticket, Expiry(lifetime_start, expiry)
+            write.results_of(write.noted(first, proposed_at), batch.keys), ticket, CallExpiry(lifetime_start, expiry)
         )
         if isinstance(calls, OneCall):
             self.send_list(calls, batch.machine, begun=write)

@@ -43,7 +43,7 @@ from paxos.group.tasks.completion import Completion, NotRun, cuts, nanoseconds
 from paxos.group.tasks.runner import Future, run_call
 from paxos.group.tasks.verdict import Verdict, judged
 from paxos.machine.calls import Request
-from paxos.node.calls.attempts import NO_MAJORITY, Expiry, NodeWrite
+from paxos.node.calls.attempts import NO_MAJORITY, CallExpiry, NodeWrite
 from paxos.node.calls.execute import HEAD_BYTES, KEYED_HEAD_BYTES, checked, sender_of
 from paxos.remote.rpc._packing import packed_limits
 from paxos.remote.rpc.replies import NAME, Outcomes
@@ -142,7 +142,7 @@ class _Batch(ClientBatch):
     def resume(self) -> Future[Answer]:
         write, first = _ServedWrite(self, self.values), Future[Answer]()
         attempt = write.results_of(write.noted(first, self.arrived_at), self.keys)
-        write.adopt(attempt, None, Expiry(self.lifetime_start, self.expiry))
+        write.adopt(attempt, None, CallExpiry(self.lifetime_start, self.expiry))
         run_call(write.outcomes(), self.reply)
         return first
 
@@ -193,7 +193,7 @@ class _ServedWrite(NodeWrite):
         # A mixed batch has the timeout 0, because only the client knows which of its calls are due first. So
         # the batch is not repeated here, and never waits in the admission queue.
         self._is_hasty = not batch.timeout
-        self.latest = Expiry(batch.lifetime_start, batch.key_expiry)
+        self.latest = CallExpiry(batch.lifetime_start, batch.key_expiry)
 
     async def repeat[T](self, step: Callable[[], Awaitable[T]]) -> T:
         """Tells the client whether only the time of its attempt is over. Then it should make another one."""
@@ -226,13 +226,13 @@ class _ServedWrite(NodeWrite):
             return outcome
         return self.retry.for_caller(not_run_in_time() if type(outcome) is NotRun else outcome)
 
-    async def choose_expiry(self) -> Expiry:
+    async def choose_expiry(self) -> CallExpiry:
         self.latest = await self.latest_expiry()
         # Shortening the expiry instead would be unsafe, because all attempts must have the same expiry (rule 39).
         if not 0 <= self._batch.expiry <= self.latest.lifetime_start + FURTHEST_EXPIRY_NS:
             text = f"the call must expire within {FURTHEST_EXPIRY_NS // 10**9} s, so it was not executed"
             raise judged(NotAvailable(text), Verdict.RENEW)
-        return Expiry(self.latest.lifetime_start, self._batch.expiry)
+        return CallExpiry(self.latest.lifetime_start, self._batch.expiry)
 
     def name(self) -> tuple[bytes, int, int]:
         assert self._batch.name is not None
