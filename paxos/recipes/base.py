@@ -1,7 +1,7 @@
 """The base class of the recipes' state machines. A user's class may derive from one recipe, or from several at once.
 
-A recipe is a ready-made replicated class, such as a lock or a queue. A state machine has only one timer: ``wake_at`` returns
-when it is due, and the node then calls ``wake``. So this module merges the timers of a class and of its recipes.
+A recipe is a ready-made replicated class, such as a lock or a queue. Its timer runs beside that of the class; see
+typed/base_timers.py.
 """
 
 import inspect
@@ -11,7 +11,6 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from paxos import InvalidValue, Replicated, Table, query
-from paxos.group.system.timers import NEVER_SECONDS, steady_wake_at
 from paxos.machine.inspection import annotated_names
 from paxos.typed._calls import ANSWERING
 from paxos.typed.codec.hints import choices_of, is_typed_dict
@@ -19,7 +18,7 @@ from paxos.typed.methods import Declaration
 from paxos.typed.tables.stored import copy_for
 
 #: Private names that several bases of a class may define without a conflict.
-_SHARED: Final = frozenset({"_abc_impl", "_became_ready", "_paxos_timers", "_paxos_unordered", "_paxos_urgent"})
+_SHARED: Final = frozenset({"_abc_impl", "_became_ready", "_paxos_unordered", "_paxos_urgent"})
 
 
 class Recipe(Replicated):
@@ -34,10 +33,6 @@ class Recipe(Replicated):
     def __init_subclass__(cls, **kwargs: Any) -> None:
         _check_names(cls)
         super().__init_subclass__(**kwargs)
-        # Recipe timers keep running while the class's timer pauses after an exception; see group/system/timers.py.
-        cls._paxos_timers = tuple(_recipes(cls, "wake_at"))  # type: ignore[attr-defined]
-        if len(cls.__bases__) > 1 or {"wake_at", "wake"} & vars(cls).keys():
-            _share_timer(cls)
 
     def _hand_out(self, table: Table[Any, Any], item: object) -> Any:
         """Returns a stored item that its receiver may keep or change. A query has read a copy anyway."""
@@ -79,15 +74,9 @@ def named_classes(owner: type, recipe: type) -> Iterator[type]:
                             yield cls
 
 
-def _recipes(cls: type, method: str = "__module__") -> list[Any]:
-    """Returns the recipes in the MRO of ``cls`` that define ``method``."""
-    return [each for each in cls.__mro__ if Recipe in each.__bases__ and method in vars(each)]
-
-
-def _own(cls: type, method: str) -> Any:
-    """Returns the method that a class would have without its recipes, or None. It may follow the recipes in the MRO."""
-    others = [each for each in cls.__mro__ if Recipe not in each.__bases__ and each not in Recipe.__mro__]
-    return next((vars(each)[method] for each in others if method in vars(each)), None)
+def _recipes(cls: type) -> list[Any]:
+    """Returns the recipes in the MRO of ``cls``."""
+    return [each for each in cls.__mro__ if Recipe in each.__bases__]
 
 
 def _private_names(cls: type) -> set[str]:
@@ -114,25 +103,3 @@ def _check_names(cls: type) -> None:
                     f"{cls.__name__}.{name} would replace {recipe.__name__}.{name}, which that recipe calls. Use another name. "
                     "If you mean to replace it, mark your method with @override"
                 )
-
-
-def _share_timer(cls: Any) -> None:
-    """Replaces ``wake_at`` and ``wake`` of a class by methods that serve its own timer and those of all its recipes."""
-    timers = [(each.wake_at, each.wake) for each in _recipes(cls, "wake_at")]
-    own_at, own_wake = _own(cls, "wake_at"), _own(cls, "wake")
-    if timers and (own_at or own_wake):
-        timers.insert(0, (own_at or cls.wake_at, own_wake or cls.wake))
-    if len(timers) < 2:
-        return
-
-    def wake_at(self: Recipe) -> float | None:
-        first = min([steady_wake_at(due, self) for due, _ in timers])
-        return first if first < NEVER_SECONDS else None
-
-    def wake(self: Recipe) -> None:
-        for due, call in timers:
-            if steady_wake_at(due, self) <= self.paxos.steady:
-                call(self)
-
-    vars(wake_at)["__wrapped__"] = timers[0][0]  # `paxos import` asks whether the class has a timer of its own
-    cls.wake_at, cls.wake = wake_at, wake

@@ -16,6 +16,7 @@ from paxos.machine.statemachine import (
 )
 from paxos.machine.topics import Unfit
 from paxos.typed._calls import ANSWERING, CommandRunner, first_without_head
+from paxos.typed.base_timers import merge_timers
 from paxos.typed.bookkeeping import BOOKKEEPING, applied_state, bookkeeping_of, prepare, unknown_command
 from paxos.typed.class_calls import ClassCalls
 from paxos.typed.codec.errors import Malformed
@@ -99,6 +100,7 @@ class Replicated(StateMachine):
         cls.commands_of = cls
         check_state(cls)
         check_hooks(cls, Replicated)
+        merge_timers(cls)
         has_numbers = isinstance(vars(cls).get("versions"), tuple | range)
         if has_numbers and "versions" not in annotated_names(cast("type", cls)):
             raise TypeError(

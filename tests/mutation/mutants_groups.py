@@ -251,9 +251,9 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "paused-timers-run",
         "43: a paused group runs the timers of the user",
-        "typed/write_sets/timers.py:run",
-        "not self._context.paused and ",
-        "",
+        "typed/write_sets/timers.py:_may_run",
+        "not self._context.paused",
+        "True",
         hunt="test offline/backups/test_copies.py::test_a_copy_waits_for_its_operator",
     ),
     Mutant(

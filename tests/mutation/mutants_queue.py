@@ -147,9 +147,9 @@ QUEUE: Final[tuple[Mutant, ...]] = (
     _mutant(
         "outbox-own-timer-hides-retries",
         "the timer of a subclass replaces that of the outbox",
-        "recipes/base.py:__init_subclass__",
-        "_share_timer(cls)",
-        "pass",
+        "typed/base_timers.py:timers_of",
+        " or is_recipe(base)",
+        "",
         "test_pauses_grow_and_the_id_stays_until_the_dead_letter",
     ),
     _mutant(

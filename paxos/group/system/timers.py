@@ -33,13 +33,17 @@ def steady_wake_at(wake_at: Callable[[Any], Any], machine: StateMachine) -> floa
     if isinstance(at, date):
         if not isinstance(at, datetime) or at.utcoffset() is None:
             raise TypeError(f"{type(machine).__name__}.wake_at() must return a datetime with a time zone, not {at!r}")
-        seconds = at.timestamp()
-    else:
-        seconds = checked_wake_at(machine, at)
-        # A recipe returns only steady times. So does the merged timer of recipes/base.py, even for a date in 60 years.
-        if not FIRST_DATE_SECONDS <= seconds < NEVER_SECONDS or wake_at.__module__.startswith("paxos.recipes."):
-            return seconds
-    return machine.paxos.steady + (seconds - machine.paxos.now) if seconds < NEVER_SECONDS else NEVER_SECONDS
+        return steady_time(machine, at.timestamp(), is_date=True)
+    seconds = checked_wake_at(machine, at)
+    # A recipe returns only steady times. So does the merged timer of typed/base_timers.py, even for a date in 60 years.
+    is_date = seconds >= FIRST_DATE_SECONDS and not wake_at.__module__.startswith(("paxos.recipes.", "paxos.typed."))
+    return steady_time(machine, seconds, is_date=is_date)
+
+
+def steady_time(machine: StateMachine, seconds: float, *, is_date: bool) -> float:
+    if seconds >= NEVER_SECONDS:
+        return NEVER_SECONDS
+    return machine.paxos.steady + (seconds - machine.paxos.now) if is_date else seconds
 
 
 def due_ns(seconds: float) -> int | None:
@@ -54,6 +58,11 @@ def maintenance_bases(machine: StateMachine) -> list[type[StateMachine]]:
 def awaits_resume(pauses: Mapping[int, TimerPauses]) -> bool:
     """Whether a timer of a group pauses until an operator resumes it."""
     return any(UNTIL_RESUMED in each.values() for each in pauses.values())
+
+
+def rows_set_aside(pauses: Mapping[int, TimerPauses]) -> list[str]:
+    """Names the expiring rows that could not end, as in "Shop.holds[7]"; see typed/write_sets/timers.py."""
+    return [name.split(" ", 2)[-1] for each in pauses.values() for name in each if " " in name]
 
 
 def how_to_resume(group: str) -> str:

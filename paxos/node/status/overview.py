@@ -43,6 +43,7 @@ from paxos.node.status.survey import (
     NO_VOTE,
     NOT_READY,
     POISON_TIMER,
+    SET_ASIDE,
 )
 from paxos.status import GroupInfo, id_of
 
@@ -248,12 +249,17 @@ def _paused_groups(rows: dict[int, GroupRow], facts: dict[int, Facts]) -> Iterat
 
 
 def _poison_timers(rows: dict[int, GroupRow], facts: dict[int, Facts]) -> Iterator[Problem]:
-    ids = {id_ for reported in facts.values() for id_, trouble in reported.troubles.items() if trouble == POISON_TIMER}
-    for id_ in sorted(ids & {0, *rows}):
+    found = {
+        each for reported in facts.values() for each in reported.troubles.items() if not each[0] or each[0] in rows
+    }
+    for id_, trouble in sorted(found):
         name = printable(rows[id_].name) if id_ else ""
-        yield Problem(
-            f"a timer of {group_title(name)} pauses, because it has ended a process twice", how_to_resume(name)
-        )
+        if trouble == POISON_TIMER:
+            yield Problem(
+                f"a timer of {group_title(name)} pauses, because it has ended a process twice", how_to_resume(name)
+            )
+        elif trouble.startswith(SET_ASIDE):
+            yield Problem(f"{group_title(name)} {printable(trouble)}", how_to_resume(name))
 
 
 def _slow_calls(facts: dict[int, Facts]) -> list[Problem]:

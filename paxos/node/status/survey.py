@@ -26,7 +26,7 @@ from paxos.errors import NodeClosed, printable
 from paxos.group.checkpoints.schedule import CheckpointPolicy
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.members.member_table import node_names
-from paxos.group.system.timers import awaits_resume
+from paxos.group.system.timers import awaits_resume, rows_set_aside
 from paxos.group.tasks.messages import MOST_FACTS, AlarmFact, AskFacts, Facts, LinkFact
 from paxos.native.network.connect_failures import OTHER_CLUSTER_CODE
 from paxos.node.certificate_expiry_and_renewal import CertificateAlarms
@@ -52,6 +52,7 @@ EVENT_LASTS_NS, ALARM_SHOWN_NS = 10 * MINUTE_NS, 60 * MINUTE_NS
 FAILED, HANGS, NO_VOTE = "has failed", "hangs", "has no leader and no vote"
 NOT_READY: Final = "is not ready"
 POISON_TIMER: Final = "has paused a poison timer"
+SET_ASIDE: Final = "could not end the expiring rows"
 #: These alarms are active until ``Alarms.end`` is called, or the node restarts. Only the overview can end ``clock-wrong``.
 _UNTIL_ENDED: Final = {
     "certificate", "clock-wrong", "insecure", "log-too-long", "newer-members", "old-copy", "state-warning", "schema-refused",
@@ -216,6 +217,8 @@ class Survey:
                 troubles[id_] = "is catching up"
             elif state.waits_for is not None and group.agreed.has_begun:
                 troubles[id_] = f"{NOT_READY} ({group.leader_work.unready})"
+            elif group.agreed.pauses and (rows := rows_set_aside(group.agreed.pauses)):
+                troubles[id_] = f"{SET_ASIDE} {', '.join(rows):.2000}"
             elif group.agreed.pauses and awaits_resume(group.agreed.pauses):
                 troubles[id_] = POISON_TIMER
         worst = sorted(troubles, key=lambda id_: (troubles[id_] not in (FAILED, HANGS), id_))[:MOST_FACTS]

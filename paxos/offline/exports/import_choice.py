@@ -5,7 +5,6 @@ An export has *stored names*, which a rename in the code does not change. ``owne
 *retired*. It cannot bring back the state of *recipes*, the base classes from ``paxos.recipes``.
 """
 
-import inspect
 import sqlite3
 from collections.abc import Callable, Sequence
 from typing import Final
@@ -15,11 +14,13 @@ from paxos.offline.exports._json_reader import JsonReader
 from paxos.offline.exports.header import title
 from paxos.offline.exports.import_file import ImportFile
 from paxos.offline.exports.import_table import ImportTable
+from paxos.typed.base_timers import is_recipe, timers_of
 from paxos.typed.codec.classes import describe
 from paxos.typed.codec.stored_names import retired_of, stored_name
 from paxos.typed.declarations import rules_of
 from paxos.typed.replicated import Replicated
 from paxos.typed.table_calls import recipe_of
+from paxos.typed.tables.index import expiries_of
 from paxos.typed.tables.names import ROOT, names_of
 
 _Classes = dict[int, type[Replicated]]
@@ -117,4 +118,5 @@ def _has_name(machine: int, owner: type, wanted: str) -> bool:
 
 
 def _has_own_timer(owner: type[Replicated]) -> bool:
-    return not inspect.unwrap(owner.wake_at).__module__.startswith("paxos.")
+    calls_method = any(each.then for each in expiries_of(owner))
+    return calls_method or not all(is_recipe(each.base) for each in timers_of(owner))

@@ -133,6 +133,8 @@ cdef class Entries(TrackedRows):
     cdef int check(self, location) except -1:
         """Raises DuplicateKey or TypeError if no transaction may end with these entries. `location` names a row by its key."""
         for at in self.moments:
+            if self.rows.zones[0] > self.original_zones[0] and self.spec.expires:
+                raise TypeError(f"{self.spec.title} cannot end a row whose `{self.fields[0]}` has no time zone. Give it one")
             if self.rows.zones[2 * at] and self.rows.zones[2 * at + 1]:
                 raise TypeError(f"{self.spec.title} cannot sort its rows, because `{self.fields[at]}` would have a time zone in "
                                 "only some of them. Give a zone to all, or to none")

@@ -16,6 +16,7 @@ import re
 import struct
 import typing
 from collections.abc import Collection, Iterator, Mapping
+from datetime import datetime
 from types import GenericAlias
 from typing import Annotated, Any, Final, Literal, get_args, get_origin
 
@@ -42,7 +43,7 @@ from paxos.typed.codec.errors import IN_THE_BODY, Unstorable
 from paxos.typed.codec.hints import alias_value, annotations_of, choices_of, is_alias, is_type, is_typed_dict
 from paxos.typed.tables._keys import CODES, DOTS, OR_NONE
 from paxos.typed.tables.enum_keys import KeyEnum
-from paxos.typed.tables.index import Index, IndexSpec, declared_indexes
+from paxos.typed.tables.index import Index, IndexSpec, declared_indexes, expiries_of
 
 _OWN_STORAGE: Final = "snapshot", "restore", "open_files", "last_applied"
 #: Attributes that configure a state machine. They are not part of the state.
@@ -351,6 +352,26 @@ def _mistakes_of_indexes(owner: type) -> Iterator[str]:
                 yield f"{index.title} cannot sort by {name}: a key cannot be `{text_of(fields[name])}`. See help(paxos.Table)"
             elif _stores_enum_values(_row_choices(owner, index), fields[name]):
                 yield f"{index.title} cannot sort by {name}, which holds no member of its enum. Remove use_enum_values"
+            elif index.expires:
+                yield from _mistakes_of_expiry(owner, index, fields[name])
+
+
+def _mistakes_of_expiry(owner: type, index: IndexSpec, hint: Any) -> Iterator[str]:
+    if key_type(hint) not in [key_type(each) for cls in (float, int, datetime) for each in (cls, cls | None)]:
+        yield f"{index.title} needs a float, an int or a datetime, but {index.fields[0]} is `{text_of(hint)}`"
+    if sum((each.table, each.fields) == (index.table, index.fields) for each in expiries_of(owner)) > 1:
+        yield f"{index.title} and another Expiry have the same field, but a row ends only once. Keep one of them"
+    if (then := index.then) is not None and not _can_end_row(inspect.getattr_static(owner, then, None)):
+        yield f"{index.title} calls {then!r}, so {owner.__name__} needs a plain method or a command `def {then}(self, key, row)`"
+
+
+def _can_end_row(method: Any) -> bool:
+    try:
+        inspect.signature(function := inspect.unwrap(method)).bind("self", "key", "row")
+    except TypeError:
+        return False
+    is_lazy = inspect.iscoroutinefunction(function) or inspect.isgeneratorfunction(function)
+    return not (is_lazy or isinstance(method, staticmethod) or getattr(method, "is_query", False))
 
 
 def _stores_enum_values(rows: tuple[Any, ...], field: Any) -> bool:

@@ -69,6 +69,31 @@ class Index[V]:
         )
 
 
+class Expiry[V = Any](Index[V]):
+    """Declares that each row of a :class:`Table` ends at the time in one of its fields, and never earlier.
+
+    >>> import dataclasses, paxos
+    >>> @dataclasses.dataclass
+    ... class Hold:
+    ...     until: float | None
+    >>> class Seats(paxos.Replicated):
+    ...     holds: paxos.Table[str, Hold]
+    ...     hold_ends = paxos.Expiry("holds", "until")
+
+    It is also an :class:`Index` over that field. See ``paxos help typed-classes``.
+
+    :param field: a number with a value of ``self.paxos.steady``, or a ``datetime`` with a zone. None means never.
+    :param then: the name of a method that gets the key and the row, which is then not deleted. The leader runs it like a command.
+        If it leaves the row with the same time, the field becomes None. If it raises, the row waits, and the others go on.
+    """
+
+    def __init__(self, table: str, field: str, *, then: str | None = None) -> None:
+        if not (type(table) is type(field) is str and isinstance(then, str | None)):
+            raise TypeError('an Expiry takes names, as in paxos.Expiry("holds", "until", then="release")')
+        super().__init__(table, field)
+        self._then = then
+
+
 class IndexSpec(NamedTuple):
     """An index of one class. ``title`` looks like ``Shop.by_customer``. ``key_type`` has one part for each field."""
 
@@ -78,6 +103,8 @@ class IndexSpec(NamedTuple):
     fields: tuple[str, ...]
     unique: bool
     key_type: list[Any]
+    expires: bool = False
+    then: str | None = None
 
     @property
     def has_bare_keys(self) -> bool:
@@ -92,11 +119,16 @@ class IndexSpec(NamedTuple):
 
 
 def declared_indexes(owner: type) -> Iterator[IndexSpec]:
-    """Yields the indexes of a class as they are written, without their key types."""
+    """Yields the indexes of a class, without their key types. An Expiry comes first, so that equal indexes get its checks."""
     members = {name: each for base in owner.__mro__[::-1] for name, each in vars(base).items()}
     indexes = {each._name: each for each in members.values() if issubclass(type(each), Index)}
-    for name, each in sorted(indexes.items()):
-        yield IndexSpec(name, f"{owner.__name__}.{name}", each._table, each._fields, each._unique, [])
+    for name, each in sorted(indexes.items(), key=lambda item: (not isinstance(item[1], Expiry), item[0])):
+        spec = IndexSpec(name, f"{owner.__name__}.{name}", each._table, each._fields, each._unique, [])
+        yield spec._replace(expires=True, then=each._then) if isinstance(each, Expiry) else spec
+
+
+def expiries_of(owner: type) -> list[IndexSpec]:
+    return [each for each in declared_indexes(owner) if each.expires]
 
 
 class IndexView[V](SortedMapping[Any, V]):

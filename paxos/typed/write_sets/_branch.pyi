@@ -1,6 +1,6 @@
 """The tentative state of a leader, and the write sets that lead to it from the applied state (rules 86 and 88)."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final, final
 
 from typing_extensions import disjoint_base
@@ -38,7 +38,7 @@ class Branch:
     the branch takes only schema steps. A write set needs one call of ``begin``, any number of ``run``, and one of ``end``.
     """
 
-    def __init__(self, machines: Machines, since: int, *, runs_calls: bool) -> None: ...
+    def __init__(self, machines: Machines, since: int, now: Callable[[], int], *, runs_calls: bool) -> None: ...
     @property
     def states(self) -> dict[int, Tentative]: ...
     @property

@@ -65,7 +65,7 @@ cdef class PendingWriteSet:
 cdef class Branch:
     """The tentative state of all typed state machines of a group. Without ``runs_calls``, it takes only schema steps."""
 
-    def __init__(self, machines, since, *, bint runs_calls):
+    def __init__(self, machines, since, now, *, bint runs_calls):
         system, agreed = machines.system, machines.agreed
         self._system = system
         self._running = machines.running        # notes the running call, so that the next process can detect a poison call
@@ -94,7 +94,7 @@ cdef class Branch:
                                                  agreed.stores_frames)
             self._journals.append(<Journal?>state.journal)
             if machine_class is not None and has_timers(machine_class):
-                self._timers[id_] = Timers(id_, state, self._context, self._running, agreed.pauses.get(id_, {}), note_failure)
+                self._timers[id_] = Timers(id_, state, self._context, self._running, agreed.pauses.get(id_, {}), note_failure, now)
 
     cpdef end_with(self, seen, layouts):
         """Makes the open write set the last one. It sets ``agreed.schemas_seen`` to ``seen``, and replaces these layouts."""

@@ -1,25 +1,28 @@
-"""Runs the timers of a typed state machine at the leader.
+"""Runs the timers of a typed state machine at the leader, and ends its expiring rows (rule 103).
 
-A timer that has raised an exception pauses for a while. One that has ended the process twice pauses until ``Resume`` (rule 64).
+A *timer* is a pair of methods: ``wake_at`` says when ``wake`` must run. Each timer and each row has a transaction of its own.
+One that has raised an exception pauses for a while. One that has ended the process twice pauses until ``Resume`` (rule 64).
 
-A *timer* is a pair of methods: ``wake_at`` says when ``wake`` must run. A *pause* is its back-off after a failure: a pair of the
-end and the length, in seconds of *steady time*, the group's replicated monotonic clock. A *recipe* is a base class of the
-library, such as that for locks. If the timer of the whole class pauses, those of its recipes still run, so that leases expire.
+A *pause* is a pair of its end and its length, in seconds of *steady time*, the group's replicated monotonic clock. Each write set
+carries all pauses by name. A row that pauses is *set aside*, as "hold_ends ENTRY Shop.holds[7]". Its entry in the index changes
+with its deadline, so a renewal ends the pause. If too many rows fail, one pause covers all entries up to the last of them.
 """
 
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from paxos.alarm import is_from_signal
 from paxos.group.system.machines import ValueBlocked
 from paxos.group.system.records import TimerPauses
-from paxos.group.system.timers import NEVER_SECONDS, UNTIL_RESUMED, maintenance_bases, steady_wake_at
+from paxos.group.system.timers import NEVER_SECONDS, UNTIL_RESUMED, steady_wake_at
 from paxos.machine.context import Context
 from paxos.native.engine._running import NEXT_WAKE, TIMER, RunningCall
 from paxos.typed._calls import NotUndone
+from paxos.typed.base_timers import Timer, is_recipe, timers_of
 from paxos.typed.codec.classes import type_name
+from paxos.typed.tables.expiring_rows import ExpiringRows, expiring_rows_of
 from paxos.typed.tentative import Tentative
 
 #: The pause after a timer's first exception, in seconds of steady time. Each later pause doubles, up to the longest.
@@ -27,15 +30,17 @@ FIRST_PAUSE_SECONDS: Final = 1.0
 LONGEST_PAUSE_SECONDS: Final = 300.0
 #: A pause counts from the beginning of its write set. After the time limit, it must outlast the run, or commands would starve.
 TIME_LIMIT_FACTOR: Final = 3
-#: The name of the timer of the whole class. While it pauses, each recipe among the bases runs its own, under its own name.
-WHOLE: Final = ""
+#: A write set ends no further row after so many ns or bytes. The next page waits for as long as this one has taken.
+PAGE_NS: Final = 5_000_000
+PAGE_BYTES: Final = 128 << 10
+#: Beyond so many pauses, further rows share one, whose name has this text.
+MOST_PAUSED_ROWS: Final = 16
+_UP_TO: Final = "all rows up to "
 _NO_PAUSE: Final = 0.0, 0.0
 
 
 class Timers:
     """The timers of one tentative state. ``failed`` gets a text such as "Bank.wake has raised KeyError", and the exception."""
-
-    __slots__ = ("_context", "_failed", "_id", "_phase", "_running", "_state", "pauses")
 
     def __init__(
         self,
@@ -45,11 +50,16 @@ class Timers:
         running: RunningCall,
         pauses: TimerPauses,
         failed: Callable[[str, BaseException], object],
+        now: Callable[[], int],
     ) -> None:
         self._state, self._context, self._failed = state, context, failed
-        self._id, self._running = id_, running
+        self._id, self._running, self._now = id_, running, now
         # TIMER after a wake() in this write set, because its changes may turn wake_at() into a poison call.
         self._phase = NEXT_WAKE
+        timers = enumerate(timers_of(type(state.machine)))
+        self._timers = {each.base.__name__ if is_recipe(each.base) else str(at or ""): each for at, each in timers}
+        self._expiring = [*expiring_rows_of(state.machine)]
+        self._next_page = 0.0
         self.pauses = dict(pauses)
 
     def retry(self) -> None:
@@ -58,27 +68,28 @@ class Timers:
             if pause != UNTIL_RESUMED:
                 self.pauses[name] = 0.0, pause[1]
 
-    def _fallback_bases(self) -> list[Any]:
-        """Returns the bases whose timers run in place of the whole one."""
-        machine = self._state.machine
-        if self._context.paused:
-            return maintenance_bases(machine)
-        return [*getattr(machine, "_paxos_timers", ())] if WHOLE in self.pauses else []
+    def _may_run(self, timer: Timer) -> bool:
+        return not self._context.paused or "_paxos_maintenance" in vars(timer.base)
 
     def run(self) -> None:
         """Runs the timers whose time has come. Call this at the beginning of each write set."""
         self._phase = NEXT_WAKE
-        if not self._context.paused and self._run(WHOLE, type(self._state.machine)):
-            self.pauses.clear()
-        for base in self._fallback_bases():
-            if self._run(base.__name__, base):
-                self.pauses.pop(base.__name__, None)
+        for name, timer in self._timers.items():
+            if self._may_run(timer) and self._run(name, timer):
+                self.pauses.pop(name, None)
+        if self._expiring and not self._context.paused and self._next_page <= self._context.steady:
+            self._end_page()
 
     def due(self) -> float:
         """Returns the steady time of the next timer. Call this at the end of each write set."""
-        first = NEVER_SECONDS if self._context.paused else self._due(WHOLE, type(self._state.machine))
-        for base in self._fallback_bases():
-            first = min(first, self._due(base.__name__, base))
+        first = NEVER_SECONDS
+        if self.pauses:
+            self.pauses = {name: pause for name, pause in self.pauses.items() if self._is_needed(name)}
+        for name, timer in self._timers.items():
+            if self._may_run(timer):
+                first = min(first, self._due(name, timer))
+        for rows in () if self._context.paused else self._expiring:
+            first = min(first, max(self._next_page, self._rows_due(rows)))
         return first
 
     def _is_paused(self, name: str) -> bool:
@@ -88,35 +99,111 @@ class Timers:
         """Notes the timer for the next process. Raises ValueBlocked if two processes have died in it."""
         self._running.begin_timer(self._phase, zlib.crc32(name.encode(), self._id), owner.__name__)
 
-    def _due(self, name: str, owner: Any) -> float:
+    def _due(self, name: str, timer: Timer) -> float:
         if not self._is_paused(name):  # else each write set could wait for the time limit of an endless wake_at()
             try:
-                self._begin(name, owner)
-                return self._state.ask(partial(steady_wake_at, owner.wake_at, self._state.machine))
+                self._begin(name, timer.base)
+                return self._state.ask(partial(steady_wake_at, timer.wake_at, self._state.machine))
             except BaseException as error:
-                self._pause(name, "wake_at", error)
+                self._pause(name, f"{timer.base.__name__}.wake_at", error)
         return self.pauses[name][0]
 
-    def _run(self, name: str, owner: Any) -> bool:
+    def _run(self, name: str, timer: Timer) -> bool:
         """Runs one timer if it is due. Returns False if it pauses."""
-        if self._due(name, owner) <= self._context.steady:
+        if self._due(name, timer) <= self._context.steady:
             self._phase = TIMER
             try:
-                self._begin(name, owner)
-                self._state.wake("wake", partial(owner.wake, self._state.machine))
+                self._begin(name, timer.base)
+                self._state.wake("wake", partial(timer.wake, self._state.machine))
             except BaseException as error:
-                self._pause(name, "wake", error)
+                self._pause(name, f"{timer.base.__name__}.wake", error)
         return not self._is_paused(name)
 
-    def _pause(self, name: str, method: str, error: BaseException) -> None:
+    def _pause(self, name: str, what: str, error: BaseException, row: str = "") -> None:
         if is_from_signal(error) or isinstance(error, NotUndone):
             raise error
         if isinstance(error, ValueBlocked):
-            self._failed(f"the timer of {name or type(self._state.machine).__name__} pauses", error)
+            self._failed(f"{what} pauses{row}", error)
             self.pauses[name] = UNTIL_RESUMED
+            self._next_page = self._context.steady + FIRST_PAUSE_SECONDS  # or a poison row could kill this pause, too
             return
-        self._failed(f"{type(self._state.machine).__name__}.{method} has raised {type_name(type(error))}", error)
+        self._failed(f"{what} has raised {type_name(type(error))}{row}", error)
         length = min(2 * self.pauses.get(name, _NO_PAUSE)[1] or FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
         if isinstance(error, TimeoutError):
             length = max(length, TIME_LIMIT_FACTOR * (self._state.machine.time_limit or 0))
         self.pauses[name] = self._context.steady + length, length
+
+    # -- expiring rows
+
+    def _end_page(self) -> None:
+        begun, size = self._now(), self._state.journal.size
+        self._expiring.append(self._expiring.pop(0))  # they take turns
+        for rows, entry, name in self._due_rows():
+            self._phase = TIMER
+            try:
+                self._begin(name, type(self._state.machine))
+                self._state.wake(rows.spec.name, partial(rows.end, entry))
+                self.pauses.pop(name, None)
+            except BaseException as error:
+                self._set_aside(rows, name, error)
+            self._next_page = max(self._next_page, self._context.steady + 2e-9 * (taken := self._now() - begun))
+            if (
+                taken >= PAGE_NS
+                or self._state.journal.size - size >= PAGE_BYTES
+                or self.pauses.get(name) == UNTIL_RESUMED
+            ):
+                return
+
+    def _due_rows(self) -> Iterator[tuple[ExpiringRows, bytes, str]]:
+        """Yields the entry of each row that may end now, and the name that its pause would have."""
+        for rows in self._expiring:
+            for entry, at in rows.after(_entry_in(shared := self._shared_pause(rows))):
+                if at > self._context.steady:
+                    break
+                if not self._is_paused(name := _name_of(rows, entry)):
+                    yield rows, entry, name
+            if shared and not self._is_paused(shared):  # only now, so that the rows behind it do not wait for its retry
+                self.pauses.pop(shared, None)
+
+    def _rows_due(self, rows: ExpiringRows) -> float:
+        shared = self._shared_pause(rows)
+        first = self.pauses[shared][0] if shared else NEVER_SECONDS
+        for entry, at in rows.after(_entry_in(shared)):
+            if not self.pauses or (name := _name_of(rows, entry)) not in self.pauses:
+                return min(first, at)
+            first = min(first, max(at, self.pauses[name][0]))
+        return first
+
+    def _set_aside(self, rows: ExpiringRows, name: str, error: BaseException) -> None:
+        is_new, (index, entry, row) = name not in self.pauses, name.split(" ", 2)
+        self._pause(name, rows.spec.title, error, f" for the expiring row {row}")
+        if is_new and len(self.pauses) > MOST_PAUSED_ROWS and self.pauses[name] != UNTIL_RESUMED:
+            del self.pauses[name]
+            pause = self._context.steady + LONGEST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS
+            shared = self._shared_pause(rows)
+            self.pauses[f"{index} {entry} {_UP_TO}{row}"] = self.pauses.pop(shared) if shared else pause
+
+    def _shared_pause(self, rows: ExpiringRows) -> str | None:
+        return next((name for name in self.pauses if _is_shared(name) and _belongs(name, rows)), None)
+
+    def _is_needed(self, name: str) -> bool:
+        """Whether the timer or the row of a pause is still there."""
+        return name in self._timers or any(
+            _belongs(name, each) and (_is_shared(name) or each.key_at(_entry_in(name))) for each in self._expiring
+        )
+
+
+def _name_of(rows: ExpiringRows, entry: bytes) -> str:
+    return f"{rows.spec.name} {entry.hex()} {rows.store.location(rows.key_at(entry))}"
+
+
+def _entry_in(name: str | None) -> bytes:
+    return bytes.fromhex(name.split(" ")[1]) if name else b""
+
+
+def _is_shared(name: str) -> bool:
+    return name.split(" ", 2)[-1].startswith(_UP_TO)
+
+
+def _belongs(name: str, rows: ExpiringRows) -> bool:
+    return name.startswith(f"{rows.spec.name} ") and rows.covers(_entry_in(name))

@@ -317,7 +317,7 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
         if runs_calls and (branch := self._correcting_branch()) is not None:
             return branch
         try:
-            branch = Branch(self._applier.machines, self._since, runs_calls=runs_calls)
+            branch = Branch(self._applier.machines, self._since, self._engine.now, runs_calls=runs_calls)
         except TypeError as error:
             if self._agreed.has_begun:
                 raise
@@ -338,7 +338,7 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
         for id_, state in write_sets_of(self._applier.machines.system).states.items():
             for index, own in state.own_entries.items():
                 if state.present().is_complete(index) and (changes := own.corrections()):
-                    branch = Branch(self._applier.machines, self._since, runs_calls=False)
+                    branch = Branch(self._applier.machines, self._since, self._engine.now, runs_calls=False)
                     branch.states[id_].correct_index(index, changes)
                     branch.end_with(self._agreed.schemas_seen, {})
                     return branch
@@ -372,10 +372,10 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
         )  # fmt: skip
 
     def _report(self, what: str, error: BaseException, instance: int | None = None) -> None:
-        now = self._engine.now()
-        if now - self._alarmed.get(what, now - QUIET_NS) < QUIET_NS:
+        now, subject = self._engine.now(), what.partition("[")[0]  # without the key of a row
+        if now - self._alarmed.get(subject, now - QUIET_NS) < QUIET_NS:
             return
-        self._alarmed[what] = now
+        self._alarmed[subject] = now
         if instance is None:
             text = f"{what}: {error}. Nothing was changed, and the callers try again"
         elif isinstance(error, ValueBlocked):
