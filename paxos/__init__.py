@@ -14,7 +14,7 @@
 
 This cluster has one node. ``paxos help tutorial`` goes on to three. For a name below, try ``help(paxos.Node)``::
 
-    your state           Replicated, command, query, Table, Index, Context; for a new release: stored_as, retired
+    your state           Replicated, command, query, Table, Index, Expiry, Context; for a new release: stored_as, retired
     a state of bytes     StateMachine, SnapshotWriter, SnapshotReader
     run a node           Node, Options, Access, Tuning, init
     other processes      connect, connect_sync, Client
@@ -59,7 +59,7 @@ if TYPE_CHECKING:
     from paxos.typed.codec.stored_names import retired, stored_as
     from paxos.typed.commands import command, query
     from paxos.typed.replicated import Replicated
-    from paxos.typed.tables.index import Index
+    from paxos.typed.tables.index import Expiry, Index
     from paxos.typed.tables.table import Table
 
 _CORE = os.path.join(__path__[0], "_core")
@@ -105,6 +105,7 @@ __all__ = [
     "DuplicateKey",
     "Event",
     "EventsLost",
+    "Expiry",
     "Fenced",
     "Group",
     "GroupInfo",
@@ -181,7 +182,7 @@ _MODULES = {
     "typed.codec.stored_names": ("retired", "stored_as"),
     "typed.replicated": ("Replicated",),
     "machine.statemachine": ("Consistency", "SnapshotReader", "SnapshotWriter", "StateMachine"),
-    "typed.tables.index": ("Index",),
+    "typed.tables.index": ("Expiry", "Index"),
     "typed.tables.table": ("Table",),
     "group.members.member_table": ("Member", "Members"),
     "node.bootstrap": ("init",),
