@@ -286,7 +286,7 @@ cdef inline void invariant(Replica *r, const char *name, bint holds) noexcept no
     """States a fact that safety rests on. If it does not hold, the host ends the process before any effect of this step.
 
     Only a bug or corrupt memory may break an invariant. Refuse a wrong frame or record before it gets here, or one peer could end
-    all nodes. docs/internals/invariants.md lists the invariants.
+    all nodes. docs/explanation/protocol.md lists the invariants.
     """
     if not holds and r.broken == NULL:
         r.broken = name
