@@ -102,7 +102,7 @@ class KvStateMachine(StateMachine):
 
     _paxos_on_all_nodes = True
 
-    #: After the first release, a new operation needs a new version here: see docs/internals/changes.md.
+    #: A new operation needs a new version here: see the steps in __init__.py.
     versions = (1,)
 
     def __init__(self, clock: Clock | None = None) -> None:
