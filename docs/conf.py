@@ -15,7 +15,7 @@ version = release = paxos.__version__
 extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx_click", "site_hooks"]
 
 root_doc = "README"
-include_patterns = ["*.md", "docs/**.md", "wheels/README.md"]
+include_patterns = ["*.md", "docs/**.md"]
 exclude_patterns = [".*", "build"]
 nitpicky = True
 

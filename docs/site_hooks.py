@@ -59,7 +59,7 @@ def navigation() -> dict[str, list[str]]:
             if page not in seen:
                 seen.add(page)
                 entries.append(f"{found[1].replace('`', '')} <{page}>")
-    others = [*(path.stem for path in sorted(TOP.glob("*.md"))), "wheels/README"]
+    others = [path.stem for path in sorted(TOP.glob("*.md"))]
     parts.setdefault("Project", []).extend(page for page in others if page not in seen)
     return {caption: entries for caption, entries in parts.items() if entries}
 

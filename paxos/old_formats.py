@@ -1,4 +1,19 @@
-"""All that this release knows about the formats 10 and 11, as docs/internals/changes.md numbers them.
+"""All that this release knows about the formats 10 and 11. A format has the version of its backups, and of its segments.
+
+                                            10                       11                 12
+    manifests, and the system state         2, 15                    2, 16              3, 17
+    the file ``joined``, and exports        no version, 1            as in 10           2, 2
+    the key of the cluster token            signature                as in 10           cluster_token
+    the schemas' file, key and record       classes, classes_seen,   as in 10           schemas, schemas_seen, AddSchema
+                                            AddClass
+    errors in stored outcomes               DamagedLog and so on     as in 10           CorruptLog and so on
+    a batch in the table of callers         no `ran` and `not_run`   has them           has them
+    the cursor of a watch's listing         4 parts                  as in 10           5 parts
+    ``_exact`` in an SQLite export          the whole row            the lossy cells    the lossy cells
+    a subclass or union of bytes there      base64                   BLOB               BLOB
+
+Other differences need no translation. Some records lack fields with defaults. Format 10 has another checksum for each schema, and
+both have older recipes, so a node records its classes as a new schema.
 
 Nothing is ever converted on the disk, because checksums cover the values in a log and the files of a checkpoint. Each reader
 passes what it has read through a function here, and gets the present form. So old and new parts may be mixed in one log, one

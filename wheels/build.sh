@@ -1,6 +1,8 @@
 #!/usr/bin/env bash
 # Builds a wheel of the tree and repairs it for the manylinux policy that its symbols allow, into wheelhouse/.
 # Usage: wheels/build.sh PYTHON   (PYTHON has the packages of the extra "dev")
+# The wheel has the static OpenSSL of this system, unless PAXOS_OPENSSL names a folder that openssl.sh has made. It has the compiled
+# modules, their stubs, the pages of `paxos help`, LICENSE and NOTICE. Cython sources are only in the sdist.
 set -euo pipefail
 python=$1
 case $python in */*) python=$(cd "$(dirname "$python")" && pwd)/$(basename "$python") ;; esac

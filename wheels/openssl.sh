@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Builds the static OpenSSL that the wheels of a release contain. Name PREFIX in PAXOS_OPENSSL to link it.
+# Its symbols are hidden in the module _tls, whose openssl_version() tells what an installation has. Its license is Apache 2.0.
 # Usage: wheels/openssl.sh PREFIX [ARCHIVE]   (without ARCHIVE, the source is downloaded)
 set -euo pipefail
 version=3.5.9  # the series with long-term support until April 2030

@@ -1,5 +1,7 @@
 # A tag such as v0.1.0 makes a release. A start by hand builds and tests the same, and publishes nothing.
-# CONTRIBUTING.md has the owner's steps, and wheels/README.md explains the jobs. macOS is in macos.yml.
+# CONTRIBUTING.md has the owner's steps. macOS is in macos.yml.
+# The packages and the site are published once the tests and the wheels for x86_64 with glibc have passed. Each wheel for musl or
+# ARM is added later, if it passes. If one has failed by chance, run its job again.
 name: release
 
 on:

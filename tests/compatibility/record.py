@@ -78,7 +78,7 @@ def main() -> None:
     if PRESENT.exists():
         raise SystemExit(
             f"{PRESENT} exists, and a format is never recorded again. If stored bytes have changed, raise NEWEST_FORMAT "
-            "first: see docs/internals/changes.md"
+            "first: see CONTRIBUTING.md"
         )
     if subprocess.check_output(["git", "status", "--porcelain", "paxos"], cwd=TOP):
         raise SystemExit(

@@ -20,7 +20,7 @@ from paxos.native.log._data_dir import DataDir
 from paxos.offline.replay import StoredGroup, replica
 from paxos.offline.stopped_node import StoppedNode
 
-ADVICE = "stored bytes have changed. They need a new format and its folder: see docs/internals/changes.md"
+ADVICE = "stored bytes have changed. They need a new format and its folder: see CONTRIBUTING.md"
 
 
 @pytest.fixture

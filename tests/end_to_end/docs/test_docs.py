@@ -132,7 +132,7 @@ def test_long_examples_are_shortened() -> None:
 def test_links_between_documents_point_to_existing_files() -> None:
     """Relative links in the documents must name existing files."""
     broken = []
-    for path in [*documents(), TOP / "CHANGELOG.md", TOP / "wheels" / "README.md"]:
+    for path in [*documents(), TOP / "CHANGELOG.md", TOP / "CONTRIBUTING.md"]:
         text = re.sub(r"```.*?```", "", path.read_text(), flags=re.DOTALL)
         for target in re.findall(r"\]\(([^)#\s]+)[^)]*\)", text):
             if "://" not in target and not target.startswith("mailto:") and not (path.parent / target).exists():
@@ -174,8 +174,8 @@ def test_the_first_file_of_each_folder_exists() -> None:
 
 
 def test_the_version_of_each_format_is_set_where_the_page_says() -> None:
-    page = (TOP / "docs/internals/changes.md").read_text()
-    rows = re.findall(r"^\|.*\| `(\w+)`.* \| `(paxos/\S+)`", page, re.MULTILINE)
+    page = (TOP / "CONTRIBUTING.md").read_text()
+    rows = re.findall(r"  ([A-Z_]+) +(paxos/\S+)$", page, re.MULTILINE)
     assert rows
     assert [row for row in rows if not re.search(rf"\b{row[0]}\b.*=", (TOP / row[1]).read_text())] == []
 

@@ -23,7 +23,7 @@ def tagged(text: str) -> bytes:
     return b"\x01\x11\0\0" + text.encode()
 
 
-#: Logs contain these bytes. A change needs a new format; see docs/internals/changes.md.
+#: Logs contain these bytes. A change needs a new format; see "A change of stored bytes" in CONTRIBUTING.md.
 WRITTEN: list[tuple[r.Record, bytes]] = [
     (r.Stamp(2, 3, 4, 5, 6, 7), fixed("01100000", "02000000", *[f"0{n}00000000000000" for n in range(3, 8)])),
     (r.KeyedCalls(1, 2, 3, 5, 6, 7, b"v"), fixed(
