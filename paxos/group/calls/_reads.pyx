@@ -54,7 +54,7 @@ cdef class Read:
     cdef readonly uint64_t moment   # the packed timing of the read index; see `Meter.unpack`
     cdef readonly int64_t taken
     cdef readonly bint local
-    cdef object count
+    cdef object count, reader
     cdef bint single
     cdef readonly bint same_state
     cdef readonly ReadProgress progress
@@ -124,7 +124,7 @@ cdef class WaitingReads(QueuedWork):
         self.slice_ns = SLICE_NS
 
     def submit(self, completion, queries, bint single, machine, consistency, max_staleness, timeout, bint at_once=False,
-               count=None, bint same_state=True):
+               count=None, bint same_state=True, reader=None):
         cdef bint stale = False, held, by_lease = False
         cdef int64_t leased = -1, now
         cdef Read read = Read.__new__(Read)
@@ -134,7 +134,7 @@ cdef class WaitingReads(QueuedWork):
             stale, by_lease = consistency == "stale", consistency == "lease"
         now = self._engine.now()
         read.completion, read.queries, read.single, read.machine, read.count = completion, queries, single, machine, count
-        read.begun, read.same_state = now, same_state
+        read.begun, read.same_state, read.reader = now, same_state, reader
         if now >= self._callers.meter.writing.due:      # skip the call otherwise: it would only allocate an object
             self._callers.meter.call_begins(now)
         if type(timeout) is float and 0 <= <double>timeout < 1e6:
@@ -305,7 +305,7 @@ cdef class WaitingReads(QueuedWork):
                 answers = self.run_slice(read, machine, begun + self.slice_ns - self.spent)
                 has_ended = len(answers) == count
             else:
-                answers = machine.read_batch(read.queries)
+                answers = machine.read_batch(read.queries) if read.reader is None else (read.reader(),)
                 check_count(machine, answers, count)
             result = answers[0] if read.single else list(answers)
         except BaseException as error:
