@@ -15,6 +15,7 @@ from paxos.group.members.member_table import Members
 from paxos.group.tasks._pending import BLOCK
 from paxos.group.tasks.completion import Completion
 from paxos.group.tasks.subscriptions import NextChange
+from paxos.machine._calls import Query
 from paxos.machine.calls import Command
 from paxos.status import Leader
 
@@ -62,6 +63,11 @@ class GroupCalls(Protocol):
         with_cursor: bool,
     ) -> None:
         """With ``single``, the result is the answer to the only query. Otherwise it is a list."""
+
+    def watch(
+        self, done: Completion, query: Query[Any], known: bytes, timeout: float, machine: int | None
+    ) -> Callable[[], object]:
+        """Begins a poll. The result is an outcome whose digest is not ``known``, or None. Returns a function that ends it."""
 
     def identity(self) -> tuple[str, object]:
         """Returns the name of the group, and its *source*. A ``SEEN`` read never goes behind an answer of an equal source."""

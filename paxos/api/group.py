@@ -19,6 +19,7 @@ from paxos.status import GroupInfo, Leader, NodeStatus
 
 if TYPE_CHECKING:
     from paxos.api.tables import SyncTables, Tables
+    from paxos.api.watches import QueryWatch, SyncQueryWatch
     from paxos.typed.replicated import Replicated
 
 #: A query for :meth:`StateMachine.read`. ``object`` would also allow a command, or a query that is not called.
@@ -352,6 +353,31 @@ class Group(Unpicklable):
         return pending(done)
 
     # The quotes are for inspect.signature, which would raise NameError at a name that only type checkers import.
+    def watch[R](self, query: Query[R], *, timeout: float = 30.0, machine: int | None = None) -> "QueryWatch[R]":  # noqa: UP037
+        """Yields the present answer of a query, and then each different one: ``async for answer in group.watch(query)``.
+
+        It may skip answers, but never the last one. No answer comes from an older state than a linearizable read at the start
+        of its wait. So it shows your own writes, and never goes back. A client fails over to its next node by itself.
+
+        The node runs the query again when a write changes a key or a range that it has read. A query that has read the time
+        also runs once a second. Equal watches at a node share their runs, and all take at most an eighth of its thread.
+
+        If the query raises an exception, so does the iteration, as :meth:`read` does at a client. That counts as an answer: if
+        you go on with the same watch, it waits for a different one. For the other errors, also see :meth:`read`.
+
+        :param query: a query of a :class:`Replicated`.
+        :param timeout: how long the watch tries to find a node that can answer. ``math.inf``: for ever. An answer that does not
+            change never causes a timeout.
+        :param machine: the id of the state machine; see :meth:`execute`.
+        :raises NotAvailable: no node could answer for ``timeout`` seconds. You may go on with the same watch.
+        :raises Overloaded: a client waits for more than about 20,000 watches, or its user has too much memory at the node.
+        :raises UnknownGroup: the group was dropped.
+        """
+        from paxos.api.watches import QueryWatch, SyncQueryWatch  # lazy: a node of bytes has no watches
+
+        watch = SyncQueryWatch if isinstance(self._waiter, ThreadWaiter) else QueryWatch
+        return cast("QueryWatch[R]", watch(self._calls, self._waiter, query, timeout, machine))
+
     def tables(
         self,
         machine_class: "type[Replicated]",  # noqa: UP037
@@ -631,6 +657,12 @@ class _ReadMany[**P](Protocol):
     ) -> tuple[list[Any], str]: ...
 
 
+class _Watch(Protocol):
+    def __call__[R](
+        self, query: Query[R], *, timeout: float = 30.0, machine: int | None = None
+    ) -> SyncQueryWatch[R]: ...
+
+
 def _write[**P](method: Callable[Concatenate[Any, Any, P], Awaitable[Any]]) -> _Write[P]:
     return cast("_Write[P]", blocking(method))
 
@@ -692,6 +724,7 @@ class SyncGroup(Unpicklable):
     propose_many = _write_many(Group.propose_many)
     read = _read(Group.read)
     read_many = _read_many(Group.read_many)
+    watch = cast("_Watch", Group.watch)
     tables = _tables(Group.tables)
     events = _subscribe(Group.events)
     wait_ready = blocking(Group.wait_ready)

@@ -20,7 +20,7 @@ import logging
 import math
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable
-from functools import partial
+from functools import cached_property, partial
 from mmap import mmap
 from typing import TYPE_CHECKING, Final
 from weakref import WeakKeyDictionary, ref
@@ -54,6 +54,7 @@ from paxos.status import NodeStatus
 
 if TYPE_CHECKING:
     from paxos.node.archive.archiver import Archiver
+    from paxos.node.watches import NodeWatches
 
 #: The largest number of values that a single group applies in one turn of the event loop. ``TURN_NS`` limits the time.
 VALUES_OF_ONE: Final = 2048
@@ -167,6 +168,13 @@ class NodeRuntime:
         self._check_at = 0
         self._after_turn: Callable[[Iterable[int]], object] | None = None
         self._ended = False  # True: nobody waits for the applying thread any more, so that thread must handle no events
+
+    @cached_property
+    def watches(self) -> NodeWatches:
+        """The watched queries. Any thread may read this."""
+        from paxos.node.watches import NodeWatches  # lazy: many nodes have none
+
+        return NodeWatches(self.tasks)
 
     def start(self) -> None:
         """Restores the state of the first group, and starts the engine. May be called on any thread."""

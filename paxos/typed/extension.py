@@ -14,6 +14,7 @@ from paxos.typed._call_limit import CallClock
 from paxos.typed.bookkeeping import limit_calls, use_contexts
 from paxos.typed.releases.schema import schema_of as schema_of
 from paxos.typed.tables.pins import pins_of
+from paxos.typed.watches import QueryTracker as QueryTracker
 from paxos.typed.write_sets.write_set_maker import WriteSetMaker
 from paxos.typed.write_sets.write_set_replication import WriteSetReplication
 from paxos.typed.write_sets.write_set_sender import WriteSetSender

@@ -133,6 +133,7 @@ class WaitingReads(QueuedWork):
         at_once: bool = False,
         count: Callable[[int, Sequence[object]], int] | None = None,
         same_state: bool = True,
+        reader: Callable[[], object] | None = None,
     ) -> None:
         """Accepts a read. ``completion`` later receives the answer or an error.
 
@@ -141,6 +142,7 @@ class WaitingReads(QueuedWork):
 
         ``count`` gets the size of the answers so far and the next answers, and returns the new size. It may end the read with an
         error before they fill the memory. Without ``same_state``, later queries may see later instances.
+        For a single query, ``reader`` may compute the answer in place of the state machine.
         """
 
     def paused(self) -> Read | None:

@@ -2,6 +2,7 @@
 
 import inspect
 from collections.abc import Callable
+from hashlib import blake2b
 from typing import Final
 
 from paxos.alarm import Alarms
@@ -12,6 +13,13 @@ ENDED: Final = object()
 #: ``next_change(done, known)`` completes ``done`` with the watched value as soon as it differs from ``known``, or with ``ENDED``.
 #: It returns a function that cancels the wait.
 type NextChange = Callable[[Completion, object], Callable[[], None]]
+#: A node answers the poll of a watched query within so many seconds, even if nothing has changed.
+WATCH_HOLD_SECONDS: Final = 60
+
+
+def answer_digest(outcome: bytes) -> bytes:
+    """Returns the text by which a poll names the last answer of its caller."""
+    return blake2b(outcome, digest_size=16).hexdigest().encode()
 
 
 def checked_callback[T](call: Callable[[T], object]) -> Callable[[T], object]:

@@ -272,6 +272,18 @@ class LocalGroup:
         at_once = self._applying.has_callers and not group.applier.applying
         group.reads.submit(done, queries, single, into, consistency, max_staleness, timeout, at_once)
 
+    def watch(
+        self, done: Completion, query: Query[Any], known: bytes, timeout: float, machine: int | None
+    ) -> Callable[[], object]:
+        def begin(group: GroupRuntime, done: Completion, left: float) -> None:
+            into = (choice := group.proposals.choice).of_client(
+                [query.method.owner_name], True, choice.of((query,), machine)
+            )
+            self._runtime.watches.poll(group, done, into, query.data, known, left)
+
+        self._call(done, timeout, begin)
+        return bool  # the node sees when `done` has ended
+
     def identity(self) -> tuple[str, object]:
         name = self._last.name if self._reference is None else self._reference.name
         group = self._found()

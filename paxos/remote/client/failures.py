@@ -33,6 +33,7 @@ class Kind(enum.IntEnum):
     LEFT = enum.auto()  # the query that stays at the first node. Only its answer counts
     READ = enum.auto()  # any other call without an effect
     POLL = enum.auto()  # waits for a change. It reports an outage itself, and does not keep a dropped client alive
+    WATCH = enum.auto()  # waits for another answer of a query. Its node reports an outage
     PINNED = enum.auto()  # concerns one connection
     MIXED_BATCH = enum.auto()  # the first attempt of writes with different deadlines. After a refusal, it is divided
     FIRST_ATTEMPT = enum.auto()  # of a write. It soon ends by itself, and a retry could lose a large result
@@ -87,6 +88,7 @@ TABLE: Final[dict[Kind, tuple[Action, ...]]] = {
     Kind.LEFT:          (_NONE,) * len(Failure),
     Kind.READ:          (_NEXT, _NEXT, _END,  _MOVE, _END, _NEXT, _NEXT, _NEXT, _MOVE, _NEXT),
     Kind.POLL:          (_NEXT, _NEXT, _END,  _MOVE, _END, _NEXT, _NEXT, _WAIT, _MOVE, _NEXT),
+    Kind.WATCH:         (_NEXT, _NEXT, _NEXT, _MOVE, _END, _NEXT, _NEXT, _WAIT, _MOVE, _NEXT),
     Kind.PINNED:        (_END,  _END,  _END,  _END,  _END, _END,  _NONE, _NONE, _MOVE, _END),
     Kind.MIXED_BATCH:   (_END,  _END,  _END,  _END,  _END, _MOVE, _WAIT, _WAIT, _MOVE, _NEXT),
     Kind.FIRST_ATTEMPT: (_NEXT, _NEXT, _END,  _MOVE, _END, _MOVE, _WAIT, _WAIT, _MOVE, _NEXT),

@@ -22,7 +22,7 @@ from paxos.group.members.member_table import Members
 from paxos.group.system.caller_table import MOST_VALUES
 from paxos.group.system.group_names import checked_name
 from paxos.group.tasks._pending import SEEN
-from paxos.group.tasks.completion import Completion, Then, ThenEach, nanoseconds
+from paxos.group.tasks.completion import NOBODY, Completion, Then, ThenEach, nanoseconds
 from paxos.group.tasks.subscriptions import NextChange
 from paxos.machine._calls import Query, encoded_by_method
 from paxos.machine.calls import BUILT_IN_MARK, NOT_AS_BYTES, Command, method_for, required_key, value_bytes
@@ -36,6 +36,7 @@ from paxos.remote.client.events import subscribe
 from paxos.remote.client.failures import Kind, Way, read_way
 from paxos.remote.client.handles import LeaseClasses, TargetGroup, class_argument
 from paxos.remote.client.link import ClientLink
+from paxos.remote.client.watches import RemotePoll
 from paxos.remote.rpc.replies import MAX_VALUE_BYTES, listed
 from paxos.remote.rpc.rpcs import BAD_REPLY, RPCS
 from paxos.status import Leader
@@ -276,6 +277,15 @@ class RemoteGroup:
         args = *_machine_and_classes(machine, queries), consistency, staleness, reply_format, *data
         way = read_way(consistency) if queries else Way.OWN  # a read without queries makes the own node catch up
         self._begin(Call(done, self._target, "READ", timeout, args, Kind.QUERY, way=way, forms=forms))
+
+    def watch(
+        self, done: Completion, query: Query[Any], known: bytes, timeout: float, machine: int | None
+    ) -> Callable[[], object]:
+        _checked_size((query.data,))
+        poll = RemotePoll(done, self._target, (_machine(machine), query.method.owner_name), query, known, timeout)
+        post = self._connection.post_from_threads() if self._connection.is_blocking else self._post
+        post(poll.send, done)
+        return lambda: poll.has_ended or post(poll.withdraw, NOBODY)
 
     def identity(self) -> tuple[str, object]:
         return self._target.name, self._connection

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
-from paxos.errors import AccessDenied, ConfigError, NotAvailable, PaxosError, ValueTooLarge
+from paxos.errors import AccessDenied, ConfigError, NotAvailable, Overloaded, PaxosError, ValueTooLarge
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.caller_table import MOST_VALUES
 from paxos.group.tasks.completion import Completion, Then
@@ -73,6 +73,9 @@ def _read(
             consistency, staleness = b"linearizable", b""
             timeout /= 2  # if this node is cut off or its disk hangs, the client still has time for another one
     into = machine_of(group, machine, classes, queries)
+    if consistency == b"watch":
+        _poll(call, group, reply, timeout, into, shape, *queries)
+        return
     if has_built_in(group.proposals.machines.get(into), queries):
         call.connection.authorize_built_in(BACKUP, group, classes)
         queries = tuple(map(Permitted, queries))
@@ -88,6 +91,23 @@ def _read(
         timeout, call.connection.server.here and not group.applier.applying,
         partial(_add_answers, most) if len(queries) > 1 else None, shape != _BATCH_OF_READS,
     )  # fmt: skip
+
+
+def _poll(
+    call: ServedCall, group: GroupRuntime, reply: Completion, timeout: float, machine: int, name: bytes, query: bytes
+) -> None:
+    """Serves the form of READ that waits for another answer. ``name`` is a number, a colon, and the digest of the last one."""
+    client = call.connection
+    if (
+        client.outbox.asked > _dispatch.CALL_BYTES // 2 or client.account.share.short_of_bytes
+    ):  # other calls need the rest
+        raise Overloaded(
+            f"this client waits for {len(client.polls):,} watches, and it or its user has reached the limit of this node. Watch "
+            "fewer queries, or use several clients and nodes"
+        )
+    client.polls[name] = call
+    known = name.partition(b":")[2]
+    client.server.runtime.watches.poll(group, reply, machine, query, known, timeout, lambda: call.is_withdrawn)
 
 
 def _events(call: ServedCall, group: GroupRuntime, reply: Completion, timeout: float, request: bytes) -> None:
@@ -137,8 +157,9 @@ def _ping(
     call: ServedCall, group: GroupRuntime, reply: Completion, timeout: float, asks: bytes = b"", number: bytes = b""
 ) -> None:
     """Serves the requests that concern only this connection, and need no right."""
-    if asks == b"WITHDRAW":
-        if (attempt := call.connection.signs.attempts.get(number)) is not None:
+    if asks in (b"WITHDRAW", b"UNWATCH"):
+        waiting = call.connection.polls if asks == b"UNWATCH" else call.connection.signs.attempts
+        if (attempt := waiting.get(number)) is not None:
             attempt.is_withdrawn = True
         reply.set_result(None)
     elif asks == b"LEADER":  # before the bootstrap, no other node has a leader either

@@ -32,6 +32,7 @@ from collections.abc import Sequence
 from functools import partial
 from hmac import compare_digest
 from typing import TYPE_CHECKING, Final
+from weakref import WeakValueDictionary
 
 import msgspec
 
@@ -166,6 +167,8 @@ class _Connection(Dispatcher, PortConnection, asyncio.BufferedProtocol):
         PortConnection.__init__(self, server, gate, MAX_VALUE_BYTES)
         self.backup = BackupSender(server.calls.open_backup)
         self.signs = LifeSigns(server.loop, server.runtime, self._send_life_sign)
+        #: The waiting calls of watched queries, by the names that the client has given them.
+        self.polls: WeakValueDictionary[bytes, ServedCall] = WeakValueDictionary()
         self.user, self._key = NOBODY if key else gate.first_user(), key
         self._digest = b""  # the hash of the password with which the client has authenticated
 
@@ -218,9 +221,15 @@ class _Connection(Dispatcher, PortConnection, asyncio.BufferedProtocol):
             self.server.warn(f"{self.address} has sent a wrong user name or password")
             return False
         if self.user is not NOBODY and user is not self.user:
-            self.channels.end_all()
+            self._end_subscriptions()
         self.user, self._digest = user, digest
         return True
+
+    def _end_subscriptions(self) -> None:
+        """Subscriptions and watches must not outlast the authentication that has begun them."""
+        self.channels.end_all()
+        for call in self.polls.values():
+            call.is_withdrawn = True
 
     def _denial(self, right: bytes) -> str | None:
         """Returns why the client lacks a right, or None if it has the right."""
@@ -300,7 +309,7 @@ class _Connection(Dispatcher, PortConnection, asyncio.BufferedProtocol):
             one.user = self.gate.renewed(one.user, one._digest) or NOBODY
             if one is self:  # keep this connection open for the reply
                 if self.user is NOBODY:
-                    self.channels.end_all()
+                    self._end_subscriptions()
                 self._limit_unauthenticated(self.user, 0)
             elif one.user is NOBODY and one.account.unauthenticated is None:
                 one.drop("the password or the rights of this user have changed: connect again")

@@ -1,4 +1,4 @@
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Self, final
 
 def section_id(name: bytes) -> int:
@@ -24,6 +24,16 @@ class Tracker:
         """Notes a key, whether it has a row or not."""
     def note_range(self, section: int, low: bytes | None, high: bytes | None) -> int:
         """Notes the keys from ``low`` to ``high``, with both. None leaves an end open."""
+
+@final
+class Readers[T]:
+    """Finds the readers whose keys or ranges a write set touches (rule 102). The other readers hardly add to its time."""
+
+    def add(self, reader: T, tracker: Tracker) -> None:
+        """Replaces the keys and ranges of a reader by those that a tracker has recorded."""
+    def remove(self, reader: T) -> None: ...
+    def take(self, changes: Iterable[tuple[str, bytes, bytes]]) -> Iterator[T]:
+        """Removes and yields the touched readers. ``changes`` is the result of ``split_changes``."""
 
 @final
 class BoardView:

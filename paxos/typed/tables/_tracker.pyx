@@ -10,6 +10,9 @@ from paxos.native._syscalls cimport boottime
 from paxos.native.engine._board cimport ALL, PREFIX_BYTES, RING_MARKS, Board, Mark, cut_key, fence, hash_of, load
 from paxos.typed.tables._arena cimport SharedMemory
 
+from bisect import bisect_left, insort
+from types import GenericAlias
+
 from paxos.syscalls import clock_name
 
 cdef enum:
@@ -108,6 +111,83 @@ cdef class Tracker:
         else:
             self.last_range = _add(self, &span)
         return 0
+
+
+cdef object _number(const uint8_t *prefix):
+    return int.from_bytes(prefix[:PREFIX_BYTES])
+
+
+@cython.final
+cdef class Readers:
+    """See the stub _tracker.pyi.
+
+    The ranges are in a centered interval tree. The *level* of a range is the highest bit in which its ends differ. Ranges with
+    equal higher bits share a node, and all contain its middle. So those that contain a key are at one end of its sorted list.
+    """
+
+    cdef dict sections      # section -> level -> higher bits -> the sorted (end, number, reader). Level -1 has keys by their hash
+    cdef dict places        # by the reader: its (section, level, node, ends)
+    cdef int64_t number
+
+    __class_getitem__ = classmethod(GenericAlias)
+
+    def __cinit__(self):
+        self.sections, self.places = {}, {}
+
+    def add(self, reader, Tracker tracker not None):
+        cdef const Span *span
+        self.remove(reader)
+        places = self.places[reader] = []
+        for at in range(tracker.count):
+            span, self.number = &tracker.spans[at], self.number + 1
+            if span.key == ALL:
+                low, high = sorted([_number(span.low), _number(span.high)])
+                level = (low ^ high).bit_length()
+                node, ends = low >> level, [(low, self.number, reader), (high, -self.number, reader)]
+            else:
+                level, node, ends = -1, span.key, [(0, self.number, reader)]
+            places.append((span.section, level, node, ends))
+            for end in ends:
+                insort(self.sections.setdefault(span.section, {}).setdefault(level, {}).setdefault(node, []), end)
+
+    cpdef remove(self, reader):
+        for section, level, node, ends in self.places.pop(reader, ()):
+            nodes = self.sections[section][level]
+            for end in ends:
+                del nodes[node][bisect_left(nodes[node], end)]
+            if not nodes[node]:
+                del nodes[node]
+            if not nodes:
+                del self.sections[section][level]
+
+    def take(self, changes):
+        cdef dict levels = None, nodes, found = {}
+        cdef uint8_t prefix[PREFIX_BYTES]
+        cdef bytes key
+        cdef int level
+        for kind, key, _ in changes:
+            if kind == "select":
+                levels = self.sections.get(hash_of(key, len(key)))
+            elif levels and kind not in ("call", "timer", "event"):
+                number = None
+                for level, nodes in levels.items():
+                    if kind != "put" and kind != "delete":      # it concerns the whole section
+                        ends = [end for each in nodes.values() for end in each]
+                    elif level < 0:
+                        ends = nodes.get(hash_of(key, len(key)))
+                    else:
+                        if number is None:
+                            cut_key(prefix, key, len(key))
+                            number = _number(prefix)
+                        if (ends := nodes.get(number >> level)) and level:
+                            is_high = number >> (level - 1) & 1
+                            ends = ends[bisect_left(ends, (number,)):] if is_high else ends[:bisect_left(ends, (number + 1,))]
+                    if ends:
+                        found.update([(end[2], None) for end in ends])
+                while found:    # at once, so that the next keys do not find them again
+                    reader = found.popitem()[0]
+                    self.remove(reader)
+                    yield reader
 
 
 @cython.final
