@@ -19,9 +19,9 @@ This cluster has one node. ``paxos help tutorial`` goes on to three. For a name 
     run a node           Node, Options, Access, Tuning, init
     other processes      connect, connect_sync, Client
     write and read       Group (each node and each client is one), Command, Query, Consistency, Outcome, request
-    rows and events      Tables, Row, PlannedChange, Subscription, Event
+    rows and events      Tables, Row, PlannedChange, QueryWatch, Subscription, Event
     operate              Admin, NodeStatus, Alarm, Leader, Member, Members, GroupInfo, BackupInfo, UnusedData
-    threads, no asyncio  SyncNode, SyncClient, SyncGroup, SyncTables, SyncSubscription, SyncAdmin
+    threads, no asyncio  SyncNode, SyncClient, SyncGroup, SyncTables, SyncQueryWatch, SyncSubscription, SyncAdmin
     errors               PaxosError; after a write: Refused, CommandFailed, Applied, OutcomeUnknown, PartialOutcome
     modules to import    paxos.recipes, paxos.sql, paxos.testing, paxos.metrics, paxos.offline
 """
@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from paxos.api.row import PlannedChange, Row
     from paxos.api.sync import SyncNode
     from paxos.api.tables import SyncTables, Tables
+    from paxos.api.watches import QueryWatch, SyncQueryWatch
     from paxos.config import Access, Options, Tuning
     from paxos.errors import *
     from paxos.group.members.member_table import Member, Members
@@ -127,6 +128,7 @@ __all__ = [
     "PaxosError",
     "PlannedChange",
     "Query",
+    "QueryWatch",
     "Refused",
     "Replicated",
     "ResultNotKept",
@@ -143,6 +145,7 @@ __all__ = [
     "SyncClient",
     "SyncGroup",
     "SyncNode",
+    "SyncQueryWatch",
     "SyncSubscription",
     "SyncTables",
     "Table",
@@ -169,6 +172,7 @@ _MODULES = {
     "api.client": ("Client", "SyncClient", "connect", "connect_sync"),
     "api.group": ("Group", "SyncGroup"),
     "api.node": ("Node",),
+    "api.watches": ("QueryWatch", "SyncQueryWatch"),
     "api.events": ("Event", "Subscription", "SyncSubscription"),
     "api.sync": ("SyncNode",),
     "api.request": ("request",),
