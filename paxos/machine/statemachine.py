@@ -321,6 +321,12 @@ class StateMachine:
         """Returns a function that verifies a piece of the files on any thread, and returns its size. None: no more pieces."""
         return None
 
+    async def _paxos_clear(self, tasks: Any, propose: Any) -> None:
+        """Runs at the leader before a purge. It proposes the values that overwrite the remains of deleted data."""
+
+    def _paxos_forget(self) -> None:
+        """Drops the remains of deleted data. All nodes call this at the same instance of a purge."""
+
     def _paxos_share(self, folder: Path) -> list[Path]:
         """Returns the open files that the Unix group in the ``share`` option may read. They get links in ``folder``."""
         return []

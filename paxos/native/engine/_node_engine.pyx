@@ -507,6 +507,10 @@ cdef class NodeEngine:
         if not self.stopped:
             queues_order(&self.host.queues, 0, ORDER_CORRUPT_SEGMENT, 0, segment, 0, NULL)
 
+    def purged_segment(self):
+        self.ensure_open()
+        return self.log.purged()
+
     def oldest_log_user(self):
         cdef Status s
         self.read_status(&s)
