@@ -207,7 +207,7 @@ class ResultNotKept(Applied):
 
     - The result for a key had more than 4096 bytes.
     - The result was not plain data.
-    - The result was evicted in favour of other results.
+    - The result was evicted in favour of other results, or a purge has dropped it.
     - The state machine has ``last_applied``, and was restarted after it had executed the proposal.
     """
 

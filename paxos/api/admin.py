@@ -408,6 +408,21 @@ class Admin(_Admin):
         while await self._ask(self._node.rpcs.tables_left, timeout):
             pass
 
+    async def purge(self, *, timeout: float = 60.0) -> list[str]:
+        """Makes all members delete the log, the checkpoints, the events and the results from before now. Writes go on.
+
+        Afterwards no data directory has what was deleted before the call. Once the order is recorded, each member carries it
+        out even if this call fails, or the member is down now. See ``paxos help your-data``.
+
+        :param timeout: the seconds within which some member must make progress. The whole call has no time limit.
+        :returns: the locations of the members' archives. These archives, and all earlier backups, still have the data.
+        :raises ChangeRefused: a state machine has no ``snapshot`` and ``restore``, so it needs its whole log.
+        :raises VersionRefused: call :meth:`upgrade` first.
+        :raises OutcomeUnknown, NotAvailable: the call timed out. The message names the members that have not purged, and why.
+        """
+        archives: list[str] = await self._ask(self._node.rpcs.purge, timeout)
+        return archives
+
     async def backup(
         self, to: str | os.PathLike[str] | BinaryIO, *, partial: bool = False, timeout: float = 30.0
     ) -> BackupInfo:
@@ -466,6 +481,7 @@ class SyncAdmin(_Admin):
     upgrade = blocking(Admin.upgrade)
     unused_data = blocking(Admin.unused_data)
     drop_data = blocking(Admin.drop_data)
+    purge = blocking(Admin.purge)
     backup = blocking(Admin.backup)
     open_backup = unchanged(Admin.open_backup)
 

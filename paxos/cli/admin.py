@@ -51,7 +51,7 @@ RISK: Final = "nodes of the group that are only cut off may still answer reads, 
 
 @click.group("admin", cls=Commands)
 def command() -> None:
-    """Checkpoint, upgrade, repair or drop groups, and set leases."""
+    """Checkpoint, upgrade, repair, drop or purge groups, and set leases."""
 
 
 command.add_command(admin_drop_data.command)
@@ -390,6 +390,23 @@ def drop(group: str, force: bool, at: Target, timeout: float) -> None:
 
     at.run(work, late=". The drop may still happen: check with paxos status")
     click.echo(f"{group_title(group)} is dropped" + (f" by force. The risk: {RISK}" if force else ""))
+
+
+@command.command("purge", epilog="\b\nExamples:\n  paxos admin purge -c node.toml\n")
+@at_option
+@click.option("--timeout", type=click.FloatRange(0.001, 86400), default=60.0, show_default=True,
+              help="Seconds without progress after which the command gives up. The purge goes on.")  # fmt: skip
+def purge(at: Target, timeout: float) -> None:
+    """DELETE THE HISTORY on all nodes, so that erased data are gone.
+
+    All members delete the log, the checkpoints, the events and the results from before now, and all data that they have set
+    aside. The exit status is 0 only when all have done so. See `paxos help your-data`.
+    """
+    archives = at.run(lambda client: client.admin.purge(timeout=timeout), late=". You may repeat the command")
+    click.echo("all members have purged their data directories")
+    for archive in archives:
+        click.echo(f"the archive {archive} still has the old data, until its retention window has passed")
+    click.echo("earlier backups and exports still have the old data. The cluster does not know where they are")
 
 
 @command.command(

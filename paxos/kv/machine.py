@@ -755,10 +755,14 @@ class KvStateMachine(StateMachine):
         self._data.clear()
         self._deadlines.clear()
         self._find = self._data.get
-        self._state.watched_until.clear()
         self._used = 0
-        self._watched.clear()  # a transaction that watches a forgotten key is not executed
+        self._paxos_forget()
         return OK
+
+    def _paxos_forget(self) -> None:
+        """Forgets the names of the watched keys. A transaction that watches a forgotten key is not executed."""
+        self._state.watched_until.clear()
+        self._watched.clear()
 
 
 def _type_of(found: Value | None) -> bytes:

@@ -25,14 +25,15 @@ import struct
 from collections.abc import Callable, Iterable, Iterator
 from itertools import compress
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
 from paxos.errors import CorruptState, InvalidValue, NotAvailable, StorageError
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine
+from paxos.sql import unused_bytes
 from paxos.sql.open_stores import Seat
-from paxos.sql.page_store import PAGES_AT_ONCE, Opener, PageStore, create
+from paxos.sql.page_store import PAGES_AT_ONCE, Opener, PageReader, PageStore, create
 from paxos.sql.presence import BOOT, GRACE_SECONDS, LINGER_SECONDS, WatchedOwner, Watcher, local_owners
 from paxos.sql.protocol import (
     LEASE_SECONDS,
@@ -468,6 +469,14 @@ class Database(StateMachine):
 
     def _paxos_scrub(self, piece: int) -> Callable[[], int] | None:
         return self._store.scrub(piece * PAGES_AT_ONCE)
+
+    async def _paxos_clear(self, tasks: Any, propose: Any) -> None:
+        def pin() -> tuple[bytes, PageReader]:
+            reader = self._opened().reader()
+            self._seat.rest()
+            return self._state.base, reader
+
+        await unused_bytes.clear(pin, tasks, propose)
 
     def stored_bytes(self) -> int:
         return max(self._state.end(), 1) * PAGE_BYTES

@@ -167,7 +167,7 @@ def main(arguments: Sequence[str]) -> int:
         "cluster": _cluster, "groups": _groups, "idle": _idle, "leases": _leases, "log": _log, "moves": _moves,
         "search": _search, "service": _service, "clients": _clients, "events": lambda seed: _events(scope[0], seed),
         "files": partial(_in_one_group, "files"), "sql": partial(_in_one_group, "sql"), "rows": partial(_in_one_group, "rows"),
-        "reads": partial(_in_one_group, "reads"),
+        "reads": partial(_in_one_group, "reads"), "purges": partial(_in_one_group, "purges"),
     }  # fmt: skip
     play = plays[kind]
     likely = int(os.environ.get("PAXOS_LIKELY_SEED", first))

@@ -38,6 +38,7 @@ class Mutant:
     - ``sql``: campaigns with the writers of a replicated database;
     - ``rows``: campaigns with operators who change rows;
     - ``reads``: campaigns with workers that read older versions of the rows;
+    - ``purges``: campaigns with an operator who purges;
     - ``clients``: campaigns with clients whose connections break;
     - ``events SCENE``: campaigns with subscriptions or a recipe, also at such clients; SCENE is the name of a class;
     - ``idle``: idle clusters whose leader is paused, cut off or killed;

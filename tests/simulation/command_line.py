@@ -344,7 +344,7 @@ Examples:
               show_default=True,
               help="Number of groups besides the first one, at most 20. mixed: a part of the seeds has groups.")  # fmt: skip
 @click.option("--workload", type=click.Choice(["registers", "service", "clients", "events", "files", "sql", "traffic",
-                                               "archives", "zones", "rows", "reads", "mixed"]),
+                                               "archives", "zones", "rows", "reads", "purges", "mixed"]),
               default="mixed", show_default=True,
               help="registers: clients propose bytes. service: clients execute typed commands in groups, with keys, timers, "
               "large values and deployments. clients: every call that writes, over connections that break. "

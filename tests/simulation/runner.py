@@ -7,12 +7,13 @@
 last fault, each node must get a value chosen and all nodes must catch up, both within a limited time. At the end,
 ``Workload.check`` checks all answers to clients.
 
-There are eleven workloads. ``registers`` proposes bytes below the public API, and checks the protocol and its time limits.
+There are twelve workloads. ``registers`` proposes bytes below the public API, and checks the protocol and its time limits.
 ``service`` uses the features above the protocol together, through the public API: see :mod:`simulation.service`.
 ``clients`` makes every call that writes over connections that break: see :mod:`simulation.client_calls`.
 ``events`` runs subscriptions and the recipes over such connections: see :mod:`simulation.events`.
 ``rows`` has operators who change rows with ``tables``, while releases differ: see :mod:`simulation.row_changes`.
 ``reads`` has workers that run queries on older versions of the rows: see :mod:`simulation.local_reads`.
+``purges`` deletes the history while callers write, and searches the disks: see :mod:`simulation.purges`.
 ``files`` is the service with its state on disk: see :mod:`simulation.disk_ledgers`.
 ``sql`` has writers of a replicated database: see :mod:`simulation.sql_writers`.
 ``traffic`` is ``registers`` with large values on thin and long links, and ends with a burst: see :mod:`simulation.traffic`.
@@ -79,6 +80,7 @@ from simulation.long_logs import TRIMMED_WITHIN_SECONDS, logs_over_budget
 from simulation.many_groups import KIND, ManyGroups, groups_of, least_window
 from simulation.member_changes import Moves, Operator
 from simulation.poisoned_values import poisoning_write_sets
+from simulation.purges import Purges, PurgesCluster
 from simulation.restarts import small_pages
 from simulation.restored_states import RestoredRegisters
 from simulation.restores import restore_archive, run_with_restore
@@ -310,6 +312,8 @@ def workload_of(plan: Plan, seed: int) -> str:
         return "rows"
     if seed % 25 == 23:
         return "reads"
+    if seed % 25 == 24:
+        return "purges"
     dice = random.Random(f"workload {seed}")
     workload = dice.choice(["registers", "service"])
     workload = "clients" if dice.random() < 0.2 else workload
@@ -413,6 +417,7 @@ def run(
                 "sql": _run_clients,
                 "rows": _run_clients,
                 "reads": _run_clients,
+                "purges": _run_clients,
             }
             runs[workload_of(plan, seed)](plan, outcome, inspect, archives)
             if archives is not None:
@@ -496,9 +501,9 @@ def _run_service(plan: Plan, outcome: Outcome, inspect: Inspect | None, archives
         _count_changes(outcome, moves, leases)
 
 
-_WITH_CLIENTS: Final[dict[str, tuple[Any, type[ClientCalls | Events | SqlWriters | RowChanges | LocalReads]]]] = {
+_WITH_CLIENTS: Final[dict[str, tuple[Any, type[ClientCalls | Events | SqlWriters | RowChanges | LocalReads | Purges]]]] = {
     "clients": (ClientsCluster, ClientCalls), "events": (EventsCluster, Events), "sql": (SqlCluster, SqlWriters),
-    "rows": (RowsCluster, RowChanges), "reads": (ReadsCluster, LocalReads),
+    "rows": (RowsCluster, RowChanges), "reads": (ReadsCluster, LocalReads), "purges": (PurgesCluster, Purges),
 }  # fmt: skip
 
 

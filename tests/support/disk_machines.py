@@ -9,7 +9,7 @@ from typing import override
 import paxos
 
 TABLES = """
-    pragma journal_mode=wal; pragma synchronous=off;
+    pragma journal_mode=wal; pragma synchronous=off; pragma secure_delete=on;
     create table if not exists rows (value); create table if not exists marks (instance integer primary key, mark);
 """
 

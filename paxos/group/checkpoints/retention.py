@@ -20,6 +20,7 @@ a later instance exists (rule 26).
 The *archive* is the continuous backup of the log. If it lags behind, a trim is deferred for it while the log has space.
 """
 
+import re
 from collections.abc import Callable, Container
 from functools import partial
 from typing import Final
@@ -27,7 +28,7 @@ from typing import Final
 from paxos.alarm import Alarms
 from paxos.errors import CorruptCheckpoint, WrongDirectory
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore
-from paxos.group.checkpoints.files import MANIFEST, file_name
+from paxos.group.checkpoints.files import MANIFEST, file_name, found
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.schedule import Schedule
 from paxos.group.checkpoints.transfer import CheckpointSender
@@ -43,6 +44,8 @@ READ_AT_ONCE_BYTES = 16 << 20
 RETRY_SECONDS: Final = 10.0
 #: A checkpoint below this size is never deleted early, even if its state has shrunk.
 WORTH_FREEING_BYTES = 4 << 20
+REMOVAL_CHECK_SECONDS: Final = 0.005
+_WITH_INSTANCE: Final = re.compile("(?:suspect-|unapplied-)?([0-9a-f]{16})")
 
 
 def is_oversized(manifest: Manifest, then: int, now: int) -> bool:
@@ -191,6 +194,28 @@ class Retention:
             older = [each for each in self.checkpoint_sender.offered if each.instance < newest.instance]
             if large := [each.instance for each in older if is_oversized(each, each.raw_size, newest.raw_size)]:
                 self._remove_surplus(newest, [], large)
+
+    async def remove_below(self, instance: int) -> bool:
+        """Deletes the checkpoints below ``instance``, also corrupt and unfinished ones. Returns whether all are gone."""
+
+        def remove() -> bool:
+            in_use = {each.instance for each in self.store.list()}.difference(self.store.surplus(0, [], fetched))
+            for old in [old for old in found(self.store.files) if old < instance and old not in in_use]:
+                self.store.remove(old)
+            self.store.files.sync_directory()
+            return all(
+                int(old[1], 16) >= instance for old in map(_WITH_INSTANCE.match, self.store.files.names()) if old
+            )
+
+        while self._removals:
+            await self._tasks.sleep(REMOVAL_CHECK_SECONDS)
+        if self.newest_instance < instance or not self.newest_is_verified:
+            return False  # rule 105
+        self.trim_log(self.newest_instance)
+        fetched = self.checkpoint_sender.in_progress(self._engine.now())
+        for old in {each.instance for each in self.checkpoint_sender.offered if each.instance < instance} - {*fetched}:
+            self.checkpoint_sender.forget(old)
+        return await self._tasks.run(remove)
 
     def _remove_surplus(self, manifest: Manifest, corrupt: list[int], unwanted: Container[int] = ()) -> None:
         """Deletes old checkpoints in the background. Those that other nodes are fetching stay.

@@ -69,7 +69,7 @@ class EventLog:
     def set_limit(self, limit: int) -> None:
         """Sets ``limit``, and drops the events that no longer fit."""
         self.limit = limit
-        self._drop_oldest()
+        self.drop_oldest(limit)
 
     def add(self, machine: int, topic: bytes, data: bytes) -> None:
         """Adds an event of the state machine ``machine``."""
@@ -79,7 +79,7 @@ class EventLog:
         self._entries.append(entry)
         self._size += len(topic) + len(data) + EVENT_OVERHEAD_BYTES
         if self._size > self.limit:
-            self._drop_oldest()
+            self.drop_oldest(self.limit)
         # Read each field once. With own_thread, the last subscriber may leave at any moment.
         listener, unpublished = self._listener, self._unpublished
         if listener is not None and unpublished is not None:
@@ -87,9 +87,10 @@ class EventLog:
             if len(unpublished) == 1:
                 listener()
 
-    def _drop_oldest(self) -> None:
+    def drop_oldest(self, size: int) -> None:
+        """Keeps at most ``size`` bytes of events. Live subscribers still get those that are not published yet."""
         entries = self._entries
-        while self._size > self.limit:
+        while self._size > size:
             _, self.dropped_at, _, topic, data = entries[self._first]
             self._size -= len(topic) + len(data) + EVENT_OVERHEAD_BYTES
             entries[self._first] = _DROPPED

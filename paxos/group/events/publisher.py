@@ -266,7 +266,8 @@ class Publisher:
         if number < log.begin:
             raise EventsLost(
                 f"{group} no longer has {log.begin - number:,} events after the cursor {cursor!r}, because it keeps only "
-                f"{log.limit:,} bytes of events. {_START_AGAIN}. admin.set_event_limit() gives subscribers more time"
+                f"{log.limit:,} bytes of events, and none from before a purge. {_START_AGAIN}. admin.set_event_limit() gives "
+                "subscribers more time"
             )
         return number
 

@@ -77,6 +77,8 @@ class CallerStore:
     def add_batch(self, caller: Caller, number: int) -> CallerBatch: ...
     def store(self, batch: CallerBatch, stored: list[Any]) -> None:
         """Like :meth:`keep` for results that have the form of ``CallerBatch.stored``."""
+    def drop_all_results(self) -> None:
+        """Drops the results of all batches. A repeated batch is still not applied again."""
     def enter(self, record: bytes, start: int, time: int) -> bool:
         """Takes a record on the fast path. Returns whether its values must be applied, from the index ``start`` on."""
     def leave(self, results: list[object]) -> list[Answer]:

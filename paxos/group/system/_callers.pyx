@@ -277,17 +277,24 @@ cdef class CallerStore:
     cdef int drop_results(self) except -1:
         """Evicts the results of the largest user's highest-ranked caller. If that caller's rank is stale, only corrects it."""
         cdef _Share share, largest = None
-        cdef CallerBatch batch
         for share in self.shares.values():
             if largest is None or share.size > largest.size:
                 largest = share
         id = next(iter(largest.ranks[max(largest.ranks)]))
         cdef Caller caller = self.callers[id]
         if caller.size >> (caller.rank - 1):
-            for batch in caller.batches.values():
-                batch.stored, batch.size = None, 0
-            self.count(caller, 0, -caller.size)
+            self.drop_results_of(caller)
         return self.set_rank(caller)
+
+    cdef int drop_results_of(self, Caller caller) except -1:
+        cdef CallerBatch batch
+        for batch in caller.batches.values():
+            batch.stored, batch.size = None, 0
+        return self.count(caller, 0, -caller.size)
+
+    def drop_all_results(self):
+        for caller in self.callers.values():
+            self.drop_results_of(caller)
 
     cdef int acknowledge(self, Caller caller, uint64_t watermark) except -1:
         if watermark <= caller.watermark:

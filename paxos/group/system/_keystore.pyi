@@ -36,6 +36,8 @@ class KeyStore:
         """Like :meth:`keep` for each result of the type bytes that is not too long. Returns the indexes of other types."""
     def forget(self, time: int, most: int) -> None:
         """Removes at most ``most`` keys whose time is before ``time``, in the order of time and key."""
+    def drop_results(self, states: tuple[int, ...]) -> None:
+        """Drops the results of the keys in these states, and gives these keys the state 0."""
     def save(self, write: Callable[[bytes], object]) -> None:
         """Writes the keys in pieces. docs/internals/checkpoint-format.md has the layout."""
     def load(self, take: Callable[[int], bytes], states: int) -> None:

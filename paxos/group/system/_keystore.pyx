@@ -438,6 +438,13 @@ cdef class KeyStore:
             self.remove(self.heap(0)[0])
             most -= 1
 
+    def drop_results(self, states):
+        cdef uint32_t index
+        for index in range(self.count):
+            if self.entry(index).state in states:
+                self.drop_result(self.entry(index))
+                self.entry(index).state = 0
+
     def save(self, write):
         cdef uint32_t head[2]
         cdef uint32_t start = 0, index, count

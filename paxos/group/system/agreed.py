@@ -38,6 +38,7 @@ from paxos.group.system.records import (
     Knows,
     Lifetime,
     NewEpoch,
+    Purge,
     Quota,
     Raise,
     ResetTime,
@@ -81,6 +82,8 @@ class _Saved(msgspec.Struct, omit_defaults=True):
     quota: int = 0
     paused: bool = False
     cluster: str = ""
+    purge: Purge | None = None
+    forgotten: int = 0
 
 
 class _Descent(NamedTuple):
@@ -151,6 +154,10 @@ class Agreed:
         #: The version in force, and the highest version that the log has named. They are equal between two instances.
         self.in_force = self.goal = 1
         self._resets_time = False
+        #: In the first group: the newest order to purge.
+        self.purge: Purge | None = None
+        #: The highest number of a ``Forget`` record.
+        self.forgotten = 0
         self.keys = KeyTable()
         self.versions = VersionTable(lambda: self.in_force)
         self._descent = _Descent("", ())  # one object, because other threads must see both fields change together
@@ -188,6 +195,7 @@ class Agreed:
     def raise_epoch(self, least: int) -> None:
         """Begins a new epoch. A named group also gets its first epoch in this way, before its first instance."""
         self._context.epoch = max(least, self.epoch + 1)
+        self.purge, self.forgotten = None, 0  # the purges of the new history may have lower numbers
 
     def begin_again(self, record: NewEpoch) -> None:
         """Applies a NewEpoch record. In a restored or recovered group, it comes right after the instances that were kept."""
@@ -456,6 +464,8 @@ class Agreed:
             self._context.quota,
             self._context.paused,
             self._descent.cluster,
+            self.purge,
+            self.forgotten,
         )
         text = msgspec.json.encode(saved)
         write(sized(text) + self.times.save())
@@ -482,6 +492,7 @@ class Agreed:
         self._context.paused = saved.paused
         self._descent = _Descent(saved.cluster, saved.ancestors)
         self.pauses = saved.pauses
+        self.purge, self.forgotten = saved.purge, saved.forgotten
         self._context.instance = saved.instance
         self._context.rewind()
         self._resets_time = False

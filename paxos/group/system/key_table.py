@@ -102,6 +102,10 @@ class KeyTable:
         """Sets the number of keys at which new ones are refused."""
         self.limit = keys
 
+    def drop_results(self) -> None:
+        """Drops all results, but no key."""
+        self._store.drop_results((_BYTES, _MSGPACK))
+
     def lifetime_start(self, now: int, count: int) -> int:
         """Returns the ``lifetime_start`` for a record with ``count`` keys. Any thread may call this.
 

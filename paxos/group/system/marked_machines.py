@@ -652,6 +652,11 @@ class MarkedMachines(Machines):
         self.system.events.withdraw_unpublished()  # the events may come from an instance that was not committed
         self.results.void()
 
+    def require_rebuild(self) -> None:
+        """Makes a repair delete the state, and set nothing aside. A verified checkpoint and the log must have all of it."""
+        self._is_rebuilding = True
+        self.require_repair(CorruptState("a purge replaces its files"))
+
     def empty_folders(self, error: CorruptState) -> None:
         """Sets the folders aside. Deletes a state that is still being rebuilt, because it cannot be the last copy."""
         for id_ in self._files:

@@ -437,6 +437,21 @@ class ResetTime(_Tagged, frozen=True):
     """Sets the agreed time back to the wall clocks, after the instance of this record."""
 
 
+class Purge(_Tagged, frozen=True):
+    """Orders all nodes to delete their history (rule 105), unless the first group has an order with a higher number."""
+
+    number: Annotated[int, msgspec.Meta(ge=1)]
+    """An instance of the first group that was not chosen when the operator's call began."""
+    last_group: _Unsigned32
+    """The groups with higher ids are newer than the order, and keep their events and results."""
+
+
+class Forget(_Tagged, frozen=True):
+    """Drops the events, the results and the parts of large values of a group, once for the :class:`Purge` with this number."""
+
+    number: Annotated[int, msgspec.Meta(ge=1)]
+
+
 class Check(_Tagged, frozen=True):
     """Closes a range of instances just before its own instance, and carries checksums that a majority agreed on (rule 19)."""
 
@@ -603,7 +618,7 @@ _Rare = (
     Knows | Raise | Lifetime | ResetTime | Skip | Tombstone | BeginDrop | NewEpoch | RestoreGroup | EndRestore
     | CreateGroup | DropGroup | KnownKinds | NodeLeaving | SetHosts | SetVoters | NodeJoining | ReportVoters | Check
     | KeyLimit | EventLimit | Quota | NodeRemoved | Resume | CheckAgain
-    | SetReplicas | AddSchema | DropNames
+    | SetReplicas | AddSchema | DropNames | Purge | Forget
 )  # fmt: skip
 Record = Stamp | KeyedCalls | Calls | ValuePart | JoinParts | AbandonKey | WriteSet | SchemaStep | GiveBack | _Rare
 

@@ -284,6 +284,19 @@ class Unused(AnswerMessage, frozen=True):
     error: Text = ""
 
 
+class AskPurged(Message, frozen=True):
+    """Asks whether the receiver has carried out this order to purge, or a later one; see node/cluster/purger.py."""
+
+    number: U64
+
+
+class Purged(AnswerMessage, frozen=True):
+    question: AskPurged
+    waits: Text  # why the sender has not purged yet; empty: it has
+    steps: U64  # rises while the sender makes progress
+    archive: Text  # the location of its archive; empty: it has none
+
+
 class SpareMe(Message, frozen=True):
     """The sender has handed over all its groups, and wants no leaderships for a while."""
 
@@ -421,7 +434,7 @@ ALL: Final = (
     RequestChange, ChangeDone, ChangeDenied, AskMembers, MemberTable, AskReport, Report, SpareMe, AskCopy, CopyPart,
     AskResults, Objection, AskToJoin, JoinAnswer, AskFacts, Facts, Appointed, AskDelays, Delays,
     SpaceLeft, ArchiveUpdate, LatestChecksums, AskHosting, Hosting, LeadsElsewhere, AskPromotion, AskUnused, Unused,
-    AskAddresses, Addresses,
+    AskAddresses, Addresses, AskPurged, Purged,
 )  # fmt: skip
 #: The messages that need no state machine. A group handles them even while a method of its state machines hangs.
 WITHOUT_STATE: Final = (

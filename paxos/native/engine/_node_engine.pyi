@@ -133,8 +133,11 @@ class NodeEngine:
     def report_corrupt_segment(self, segment: int) -> None:
         """Reports that a segment is corrupt on the disk.
 
-        The engine deletes this segment and all older ones as soon as a checkpoint covers their content.
+        The engine deletes this segment and all older ones as soon as a checkpoint covers their content. 0 stands for
+        a purge: the engine does so with all segments up to the present one, and reuses none of their files.
         """
+    def purged_segment(self) -> int:
+        """Returns the segment up to which a purge of this process has durably deleted the log, or 0."""
     def oldest_log_user(self) -> int | None:
         """Returns the id of the group that keeps the log from getting shorter. That group should make the next checkpoint.
 

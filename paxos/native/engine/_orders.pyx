@@ -25,6 +25,7 @@ from paxos.native.engine._stalls cimport stalls_host_is_free
 from paxos.native.engine._state cimport PEER_BACKLOG_BYTES, HostedGroup, group_of, next_read_token
 from paxos.native.engine._step_log cimport step_log_switch
 from paxos.native.log._log_writer cimport index_chain
+from paxos.native.log._segment_pool cimport pool_purge
 from paxos.native.protocol._bootstrap cimport STATE_BOOTSTRAPPED
 from paxos.native.protocol._codec cimport chain_next, crc32c
 from paxos.native.protocol._leadership cimport leadership_best
@@ -117,7 +118,9 @@ cdef bint _for_node(Host *h, const Order *o) noexcept nogil:
         value_unref(h.former_members)
         h.former_members = value_ref(<Value *>o.value)
     elif o.type == ORDER_CORRUPT_SEGMENT:
-        h.corrupt_segment = max(h.corrupt_segment, o.instance)
+        if not o.instance:          # a purge treats all segments so far as corrupt
+            pool_purge(&h.store.spares, h.store.writer.segment)
+        h.corrupt_segment = max(h.corrupt_segment, o.instance, h.store.spares.purging)
         h.pruning = h.pruning or h.group_count > 1
     elif o.type == ORDER_WALL:
         h.wall_known, h.wall_offset = True, <int64_t>o.instance

@@ -16,6 +16,7 @@ that have fallen behind: the `hold` newest instances, and the instances that a p
 
 A corrupt segment is not kept for other nodes. It is deleted as soon as a checkpoint covers its content. Afterwards, the
 log is intact again. If the corrupt segment is still being written, the log first continues in a new segment.
+A purge deletes all segments so far in the same way.
 
 **Many groups.** The oldest segment may hold the newest records of a group that has had no work since. If a checkpoint
 covers all instances of this group, prune_idle_groups *moves* the group: it writes these records again. Otherwise the group
@@ -150,6 +151,15 @@ cdef bint _can_move(const HostedGroup *g) noexcept nogil:
     return g.id != 0 or r.chosen != 0       # without a checkpoint, the first group needs its log from the beginning
 
 
+cdef bint _has_vote_to_purge(const Host *h, const HostedGroup *g) noexcept nogil:
+    """Returns whether a move would copy an accepted value from before a purge. Its instance must be chosen first (rule 105)."""
+    cdef uint64_t segment
+    for segment in range(h.store.writer.oldest, h.store.spares.purging + 1):
+        if highs_at(&g.highs, segment) > g.replica.chosen and not g.abstains:
+            return True
+    return False
+
+
 cdef void _move(Host *h, HostedGroup *g) noexcept nogil:
     """Rewrites all records that a group still needs at the end of the log, so that it no longer pins old segments."""
     cdef uint64_t segment = h.store.writer.segment
@@ -181,7 +191,7 @@ cdef void prune_idle_groups(Host *h) noexcept nogil:
         return
     h.log_pinned = False
     for i in range(h.group_count):
-        if _pins(h.groups[i], oldest) and not _can_move(h.groups[i]):
+        if _pins(h.groups[i], oldest) and (not _can_move(h.groups[i]) or _has_vote_to_purge(h, h.groups[i])):
             h.oldest_log_user = h.groups[i].id
             h.log_pinned = True
             return

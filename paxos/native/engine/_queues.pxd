@@ -83,7 +83,7 @@ cdef enum OrderType:
     # chain=1: new values must wait for a checkpoint if the log is at its budget. node: its rank; 0: it should not lead.
     # instance: the new budget of the log; 0: unchanged
     ORDER_CHECKPOINT = 4
-    ORDER_CORRUPT_SEGMENT = 5       # segment `instance` is corrupt: delete it as soon as a checkpoint covers it
+    ORDER_CORRUPT_SEGMENT = 5       # segment `instance` is corrupt: delete it as soon as a checkpoint covers it. 0: purge the log
     ORDER_CHAIN = 6                 # report the chain checksum after `instance`, with EVENT_CHAIN
     ORDER_STOP_VOTING = 7           # stop voting, and stop answering other nodes
     ORDER_READ = 8                  # get the read index for the read with token `instance`

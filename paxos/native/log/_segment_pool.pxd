@@ -36,6 +36,7 @@ cdef struct SegmentPool:            # the spares of one log
     void *context
     uint64_t least                  # minimum length of a usable spare; only the engine's thread changes this
     uint64_t mean_write             # moving average of the size of log writes; only the engine's thread uses this
+    uint64_t purging                # the segments up to this one never become spares; only the engine's thread uses this
     # the mutex guards all fields below
     pthread_mutex_t mutex
     pthread_cond_t wake
@@ -44,6 +45,7 @@ cdef struct SegmentPool:            # the spares of one log
     Spare spares[4]                 # the spares that are ready
     int ready                       # number of spares that are ready
     uint64_t next_spare             # number for the file name of the next new spare
+    uint64_t purged                 # `purging`, once all these segments are durably deleted
     bint stopping
     bint long_writes                # true while new spares are only preallocated; only the engine's thread changes this
     int preparer_error              # errno if the preparer thread failed to make a spare, else 0
@@ -85,5 +87,7 @@ cdef int pool_take(SegmentPool *f, uint64_t need, Spare *out, uint64_t *made_her
 # Removes a segment from the log, durably. The pool keeps the file as a spare, or deletes it if the pool is full. The
 # file has `length` bytes.
 cdef int pool_give(SegmentPool *f, uint64_t segment, uint64_t length) noexcept nogil
-# Adds a file with the name of a spare to the pool. Returns False if the pool is full.
-cdef bint pool_adopt(SegmentPool *f, uint64_t number, uint64_t length) noexcept nogil
+# Deletes all spares, because they may have old records. Later, pool_give deletes the segments up to `segment` (rule 105).
+cdef void pool_purge(SegmentPool *f, uint64_t segment) noexcept nogil
+# Adds a file with the name of a spare to the pool. A full pool deletes its shortest spare.
+cdef void pool_adopt(SegmentPool *f, uint64_t number, uint64_t length) noexcept nogil

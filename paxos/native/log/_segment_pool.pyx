@@ -179,33 +179,49 @@ cdef bint _enough(const SegmentPool *f) noexcept nogil:
     return count >= SPARES_WANTED
 
 
-cdef bint _add_spare(SegmentPool *f, uint64_t number, uint64_t length, bint bare) noexcept nogil:
-    """Adds a spare to the pool. Returns False if the pool is full. The caller holds the mutex.
+cdef void _delete(SegmentPool *f, uint64_t number) noexcept nogil:
+    """Deletes a spare that is not in the pool. The caller holds the mutex, which this function releases meanwhile."""
+    cdef char name[NAME_BYTES]
+    spare_name(name, number)
+    pthread_mutex_unlock(&f.mutex)
+    f.disk.unlink(f.disk, name)     # if this fails, the next start finds the file
+    pthread_mutex_lock(&f.mutex)
+
+
+cdef void _add_spare(SegmentPool *f, uint64_t number, uint64_t length, bint bare) noexcept nogil:
+    """Adds a spare to the pool. A full pool deletes its shortest spare. The caller holds the mutex.
 
     When the pool has enough spares, it no longer reports a full disk.
     """
-    cdef int at = f.ready
-    if f.ready == SPARES_MAX:
-        at = _shortest(f, 0)        # the file that does not fit into the pool stays on the disk until the next start
-        if f.spares[at].length >= length:
-            return False
-        f.ready -= 1
-    f.spares[at].number = number
-    f.spares[at].length = length
-    f.spares[at].bare = bare
-    f.ready += 1
+    cdef Spare spare = Spare(number, length, bare)
+    cdef int at = _shortest(f, 0)
+    cdef bint fits = f.ready < SPARES_MAX
+    if fits:
+        f.spares[f.ready] = spare
+        f.ready += 1
+    elif f.spares[at].length < length:
+        number = f.spares[at].number
+        f.spares[at] = spare
     if _enough(f):
         f.full = 0
-    return True
+    if not fits:
+        _delete(f, number)
 
 
-cdef bint pool_adopt(SegmentPool *f, uint64_t number, uint64_t length) noexcept nogil:
-    cdef bint joined
+cdef void pool_adopt(SegmentPool *f, uint64_t number, uint64_t length) noexcept nogil:
     pthread_mutex_lock(&f.mutex)
-    joined = _add_spare(f, number, length, False)
     f.next_spare = max(f.next_spare, number + 1)
+    _add_spare(f, number, length, False)
     pthread_mutex_unlock(&f.mutex)
-    return joined
+
+
+cdef void pool_purge(SegmentPool *f, uint64_t segment) noexcept nogil:
+    f.purging = segment
+    pthread_mutex_lock(&f.mutex)
+    while f.ready:
+        _delete(f, _remove_spare(f, 0).number)
+    pthread_cond_signal(&f.wake)
+    pthread_mutex_unlock(&f.mutex)
 
 
 cdef uint64_t _doubled_length(const SegmentPool *f, uint64_t length, uint64_t need) noexcept nogil:
@@ -247,8 +263,7 @@ cdef int pool_full(SegmentPool *f) noexcept nogil:
 
 
 cdef bint pool_make(SegmentPool *f, bint paced) noexcept nogil:
-    cdef char name[NAME_BYTES]
-    cdef Spare spare, surplus
+    cdef Spare spare
     cdef int error
     pthread_mutex_lock(&f.mutex)
     if f.stopping or _enough(f) or f.preparer_error:
@@ -256,16 +271,12 @@ cdef bint pool_make(SegmentPool *f, bint paced) noexcept nogil:
         # the engine makes one itself. If the error persists, the engine gets it, too.
         pthread_mutex_unlock(&f.mutex)
         return False
-    surplus.length = 0
     if f.ready == SPARES_MAX:
-        surplus = _remove_spare(f, _shortest(f, 0))    # this spare is too short for the largest record
+        _delete(f, _remove_spare(f, _shortest(f, 0)).number)    # this spare is too short for the largest record
     spare.number = f.next_spare
     spare.length = f.length
     f.next_spare += 1
     pthread_mutex_unlock(&f.mutex)
-    if surplus.length:
-        spare_name(name, surplus.number)
-        f.disk.unlink(f.disk, name)             # if this fails, the next start finds the file
     error = _make(f, &spare, paced)
     pthread_mutex_lock(&f.mutex)
     if error == 0:
@@ -287,7 +298,6 @@ cdef bint _replace_bare(SegmentPool *f) noexcept nogil:
 
     The bare spare stays until its replacement is ready, because the disk may be full. The caller holds the mutex.
     """
-    cdef char name[NAME_BYTES]
     cdef int i = 0, error
     while i < f.ready and not f.spares[i].bare:
         i += 1
@@ -307,10 +317,7 @@ cdef bint _replace_bare(SegmentPool *f) noexcept nogil:
     for i in range(f.ready):
         if f.spares[i].number == old:
             f.spares[i] = spare
-            spare_name(name, old)
-            pthread_mutex_unlock(&f.mutex)
-            f.disk.unlink(f.disk, name)         # if this fails, the next start finds the file
-            pthread_mutex_lock(&f.mutex)
+            _delete(f, old)
             return True
     _add_spare(f, spare.number, spare.length, spare.bare)          # the log has taken the bare spare meanwhile
     return True
@@ -389,10 +396,8 @@ cdef bint pool_supply(SegmentPool *f, uint64_t need, uint64_t *made_here) noexce
 
 
 cdef void pool_lost(SegmentPool *f, uint64_t number, int error) noexcept nogil:
-    cdef char name[NAME_BYTES]
-    spare_name(name, number)
-    f.disk.unlink(f.disk, name)     # if this fails, the next start uses or removes the file
     pthread_mutex_lock(&f.mutex)
+    _delete(f, number)
     if not _enough(f):
         f.full = error              # the preparer thread makes another spare, and so finds out when there is space
     pthread_cond_signal(&f.wake)
@@ -409,7 +414,7 @@ cdef int pool_give(SegmentPool *f, uint64_t segment, uint64_t length) noexcept n
     segment_name(old, segment)
     pthread_mutex_lock(&f.mutex)
     # A short spare is worth keeping only while the disk has no space for another one.
-    keep = f.ready < SPARES_MAX and (length >= f.least or f.full != 0) and length % BLOCK_BYTES == 0
+    keep = f.ready < SPARES_MAX and (length >= f.least or f.full != 0) and length % BLOCK_BYTES == 0 and segment > f.purging
     number = f.next_spare
     f.next_spare += 1
     pthread_mutex_unlock(&f.mutex)
@@ -417,9 +422,12 @@ cdef int pool_give(SegmentPool *f, uint64_t segment, uint64_t length) noexcept n
     error = d.rename(d, old, name) if keep else d.unlink(d, old)
     if error == 0:
         error = d.sync_directory(d)
-    if error or not keep:
+    if error:
         return error
     pthread_mutex_lock(&f.mutex)
-    _add_spare(f, number, length, False)
+    if keep:
+        _add_spare(f, number, length, False)
+    elif segment == f.purging:
+        f.purged = segment
     pthread_mutex_unlock(&f.mutex)
     return 0

@@ -220,7 +220,8 @@ cdef class LogStore:
                      and SEGMENT_MIN_BYTES <= length <= self.store.writer.segment_size)
             if whole:
                 self._folder.settle(name)
-            if not whole or not pool_adopt(&self.store.spares, int(digits), length):
+                pool_adopt(&self.store.spares, int(digits), length)
+            else:
                 self._folder.remove(name)
 
     cdef _overwrite(self, uint64_t segment, uint64_t offset, uint64_t length, const uint8_t *data):
@@ -314,6 +315,14 @@ cdef class LogStore:
     def free(self):
         """Returns the number of bytes that still fit on the volume."""
         return self._folder.free()
+
+    def purged(self):
+        """Returns the segment up to which a purge has deleted the log, or 0. May be called on any thread."""
+        cdef Store *s = self._opened()
+        pthread_mutex_lock(&s.spares.mutex)
+        segment = s.spares.purged
+        pthread_mutex_unlock(&s.spares.mutex)
+        return segment
 
     def make_spare(self):
         """Makes a spare if the pool has too few. Returns whether it made one.

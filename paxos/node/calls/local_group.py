@@ -537,6 +537,12 @@ class LocalNode(LocalGroup):
     def tables_left(self, done: Completion, timeout: float) -> None:
         self._runtime.tasks.start(self._runtime.cluster.versions.classes.drops.tables_left(timeout), done)
 
+    def purge(self, done: Completion, timeout: float) -> None:
+        async def purge() -> list[str]:
+            return await self._runtime.cluster.purger().purge(timeout)  # only the applying thread may make the purger
+
+        self._runtime.tasks.start(purge(), done)
+
     def transfer_all(self, done: Completion, timeout: float, *, node_id: int) -> None:
         self._runtime.balancer.transfer_all(done, node_id, timeout)
 

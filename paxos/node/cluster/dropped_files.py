@@ -45,6 +45,10 @@ class DroppedFiles:
         #: The groups whose states are not deleted yet, each with the placement under which it has left. They must not start.
         self.freeing: dict[int, int] = {}
 
+    @property
+    def is_erasing(self) -> bool:
+        return self._erasing is not None and not self._erasing.done()
+
     def wait_for(self, id_: int, machines: MarkedMachines) -> None:
         """Keeps the files of a closed group until its state machines have closed them (rule 61)."""
         self._open[id_] = machines

@@ -156,6 +156,7 @@ RPCS: Final[dict[str, Rpc]] = {
     "UNUSEDDATA": Rpc("unused_data", b"PAXOS.DROPDATA", _NODE, RpcEffect.NONE, {}, list[UnusedData], math.inf),
     "DROPDATA": Rpc("drop_data", b"PAXOS.DROPDATA", _NODE, RpcEffect.REPEATABLE, {"tickets": list[bytes]}),
     "TABLESLEFT": Rpc("tables_left", b"PAXOS.DROPDATA", _NODE, RpcEffect.NONE, {}, dict[str, int], math.inf),
+    "PURGE": Rpc("purge", b"PAXOS.PURGE", _NODE, RpcEffect.CLUSTER, {}, list[str], math.inf),
     "SETEVENTLIMIT": Rpc("set_event_limit", b"PAXOS.EVENTLIMIT", _GROUP, RpcEffect.CLUSTER, {"size": int}),
     "SETQUOTA": Rpc("set_quota", b"PAXOS.QUOTA", _GROUP, RpcEffect.CLUSTER, {"size": int}),
     "SETKEYLIMIT": Rpc("set_key_limit", b"PAXOS.KEYS", _GROUP, RpcEffect.CLUSTER, {"keys": int}),
