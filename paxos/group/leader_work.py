@@ -66,5 +66,10 @@ class LeaderWork:
         """Why the group or its kind refuses the schema of this node, or "". Any thread may read it."""
         return ""
 
+    @property
+    def backfills(self) -> list[str]:
+        """How far each incomplete recorded backfill has come, if this node leads. Any thread may read it."""
+        return []
+
 
 NO_LEADER_WORK = LeaderWork()

@@ -20,6 +20,7 @@ from paxos.typed.tables.attributes import attribute_names
 from paxos.typed.tables.backfills import do_page
 from paxos.typed.tables.dropping import with_swept_attributes
 from paxos.typed.tables.loading import load
+from paxos.typed.tables.recorded_backfills import backfills_of
 from paxos.typed.tables.stored import StoredState, held_by
 
 #: The limits for the changes, events and outcomes of one call, and of all calls of a write set.
@@ -49,6 +50,9 @@ class Tentative:
         stores_frames: Callable[[], bool] = bool,
     ) -> None:
         applied = applied_state(root).pinned()
+        #: The recorded backfills that the class has as methods.
+        self.methods = {} if machine_class is None else backfills_of(machine_class)
+        self._do_recorded_page: Callable[[Tentative], None] = lambda _: None
         if machine_class is None:
             self._begin(applied, {}, others)
             return
@@ -73,7 +77,7 @@ class Tentative:
         self.run, self.wake, self.ask = runner.run, runner.wake, runner.ask
 
     def _begin(self, state: StoredState, stored_names: dict[str, bytes], others: int) -> None:
-        self._state = state
+        self.state = state
         self.journal = Journal(state.sections(), stored_names, MOST_CALL_BYTES, MOST_WRITE_SET_BYTES)
         self.reserve_for_others(others)
 
@@ -84,25 +88,35 @@ class Tentative:
 
     def lay_out(self, layout: bytes) -> None:
         """Gives the state another layout. No code may run afterwards. Raises ValueError, and has then changed nothing."""
-        laid_out = self._state._replace(assigned=self.journal.assigned_attributes()).laid_out(layout)
-        self._state = with_swept_attributes(laid_out) if laid_out.dropped else laid_out
+        laid_out = self.state._replace(assigned=self.journal.assigned_attributes()).laid_out(layout)
+        self.state = with_swept_attributes(laid_out) if laid_out.dropped else laid_out
         self.reserve_for_others(self._others)  # ends the limit of the last call
-        self.journal.follow(self._state.sections())
+        self.journal.follow(self.state.sections())
         self.journal.start_from(laid_out.sections(), layout)
 
     def correct_index(self, index: bytes, changes: list[tuple[bytes, bytes | None]]) -> None:
         """Stores entries that follow the time zone rules of this machine; see tables/own_entries.py."""
-        entries = TrackedRows(self._state.stored_index(index).entries)
+        entries = TrackedRows(self.state.stored_index(index).entries)
         for entry, value in changes:
             entries.swap(entry, value)
         entries.write_to(self.journal, False)
 
     @property
     def has_backfills(self) -> bool:
-        return self._state.backfills.count > 0
+        return self.state.first_backfill() is not None
+
+    def run_methods_with(self, do_page: Callable[[Tentative], None]) -> None:
+        self._do_recorded_page = do_page
 
     def do_backfill_page(self) -> None:
         """Does one page, if any. Call this before the calls of a write set. After an exception, drop this object."""
         self.reserve_for_others(self._others)
-        for section in do_page(self._state):
+        for section in do_page(self.state):
             section.write_to(self.journal, False)
+        if self.methods and not self.has_backfills:
+            self._do_recorded_page(self)
+
+    def layout_after_edit(self) -> bytes:
+        """Returns the layout without the records of ``methods``. An import or ``tables.change`` keeps no field right."""
+        records = {name: table for name, table in self.state.records.items() if name not in self.methods}
+        return self.state._replace(records=records).layout()

@@ -57,12 +57,14 @@ class OwnSchema(Protocol):
 
     machines: tuple[int, ...]
     checksum: str
-    description: str
     #: The declarations that an older cluster cannot have, each with the format that it needs.
     needs: dict[str, int]
 
     def validate(self, kind: str, known: RecordedSchemas, *, lone: bool = False) -> list[str]:
         """Returns the warnings for this new class, or raises SchemaDiffers. ``lone``: it is at a developer's node."""
+
+    def description_in(self, known: RecordedSchemas) -> str:
+        """Returns the description to record for this new class."""
 
     def union_with(self, known: RecordedSchemas) -> str:
         """Returns the kind's union with this new class."""
@@ -96,7 +98,7 @@ def schema_of(machines: Mapping[int, StateMachine]) -> OwnSchema | None:
 class GroupHost:
     """All that typed code may know of a group, or ask of it, apart from the steps for each write set."""
 
-    __slots__ = ("_group", "agreed", "alarms", "id", "kind", "node_id", "replication", "state", "tasks")
+    __slots__ = ("_group", "agreed", "alarms", "id", "kind", "node_id", "replication", "running", "state", "tasks")
 
     def __init__(self, group: GroupRuntime) -> None:
         self._group = group
@@ -106,6 +108,7 @@ class GroupHost:
         self.state = group.state
         self.agreed = group.agreed
         self.replication = group.applier.machines.system.replication
+        self.running = group.applier.machines.running
         self.tasks = group.tasks
         self.alarms = group.alarms
 

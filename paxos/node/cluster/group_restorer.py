@@ -46,6 +46,7 @@ class SeedPlan(msgspec.Struct, frozen=True):
     classes: RecordedSchemas
     version: int
     stride: int
+    format: int = 0
 
 
 @dataclass(slots=True)
@@ -131,7 +132,7 @@ class GroupRestorer:
             first_members = [(each.node_id, each.incarnation) for each in members.members if each.node_id in wanted]
             then.begin_kind(kind, first_members, self._table.nodes_with(kind))
         classes = now.classes.get(kind, NO_SCHEMAS).of_members(members.ids)
-        return SeedPlan(classes, then.version_of(kind), self._stride)
+        return SeedPlan(classes, then.version_of(kind), self._stride, first.agreed.format)
 
     async def begin(
         self, ticket: str, name: str, kind: str, voters: list[int] | None, start: int, epoch: int, deadline: int

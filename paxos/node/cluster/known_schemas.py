@@ -178,7 +178,7 @@ class KnownSchemas:
         self._check_schema(kind)
         return AddSchema(
             kind, known.revision, first.applied + 1, first.node_id, [*known.members], own.machines, own.checksum,
-            own.description, own.union_with(known),
+            own.description_in(known), own.union_with(known),
         )  # fmt: skip
 
     def _machine_mismatch(self, kind: str, own: OwnSchema | None, *, used: bool = False) -> SchemaDiffers | None:

@@ -51,6 +51,8 @@ from paxos.remote.rpc.user_credentials import UserCredentials
 from paxos.typed.releases.fitting import check_fit, is_unrelated, revived_names
 from paxos.typed.releases.schema import schema_of
 from paxos.typed.releases.verdict import Candidate
+from paxos.typed.tables.names import filled_in
+from paxos.typed.tables.upkeep import UPKEEP_FORMAT
 
 #: The timeout of one call, in seconds.
 CALL_SECONDS: Final = 10.0
@@ -187,6 +189,10 @@ class GroupRestore:
         typed = {*copy.machines} if self._source.is_typed else set()
         if typed != {*plan.classes.machines} or (typed and is_unrelated(copy.stored_states(), plan.classes.union)):
             raise ConfigError(f"the kind {self._kind!r} has other state machines than {title}. {_OTHER_KIND}")
+        if typed and plan.format < UPKEEP_FORMAT and any(each.records for each in copy.stored_states().values()):
+            raise ConfigError(
+                f"{title} has a backfill, which needs format {UPKEEP_FORMAT}. Run `paxos admin upgrade` first"
+            )
         if version > plan.version:
             raise ConfigError(
                 f"the state has version {version} of {title}, but the kind {self._kind!r} has only {plan.version}. {_OTHER_KIND}"
@@ -199,9 +205,11 @@ class GroupRestore:
         states, seen, running = copy.stored_states(), copy.state.agreed.schemas_seen, {*known.members.values()}
 
         def has_served(checksum: str) -> bool:
-            """Whether the schema with this checksum has all its indexes in the state, and needs no check of the rows."""
+            """Whether this schema has its indexes and backfills in the state, and needs no check of the rows."""
             is_recorded = all(state.index_state(checksum).is_complete for state in states.values())
-            return is_recorded and not Candidate(checksum, known, seen).needs_fitting_rows()
+            relied_on = filled_in(known.schemas[checksum].description)
+            is_filled = all(states[id_].is_filled(name) for id_ in relied_on for name in relied_on[id_])
+            return is_recorded and is_filled and not Candidate(checksum, known, seen).needs_fitting_rows()
 
         own = None if factory is None else schema_of(machines_of(factory))
         if own is not None and known.is_in_use(own.checksum):

@@ -10,8 +10,8 @@ different releases. Each release has a *schema*, which a checksum identifies; se
     laid out     The group's *layout* has the schema, with its tables and indexes. This node computes the new layout, and sends
         |        it to the leader as a *schema step*.
         v
-    indexed      The leader has backfilled the new indexes. From now on, this node answers queries.
-        |
+    indexed      The leader has backfilled the new indexes, and the recorded backfills on which the schema relies are complete.
+        |        From now on, this node answers queries.
         v
     eligible     A scan at this node has found that the schema allows all stored rows: the rows *fit*. From now on, this node
                  may run commands.
@@ -43,6 +43,7 @@ from paxos.group.tasks.runner import Task
 from paxos.node.cluster.extension import GroupHost
 from paxos.status import Leader
 from paxos.typed.bookkeeping import bookkeeping_of
+from paxos.typed.releases.backfiller import Backfiller
 from paxos.typed.releases.row_scan import PAGE_PAUSE_SECONDS, RowScan
 from paxos.typed.releases.verdict import Candidate, SchemaVerdict
 from paxos.typed.tables.dropping import due_drops, layout_after, tables_to_sweep
@@ -86,7 +87,9 @@ class Eligibility:
         "_timers_refreshed_in",
         "_view",
         "_write_sets",
+        "backfiller",
         "may_run",
+        "progress",
         "refusal",
         "unready",
     )  # fmt: skip
@@ -101,6 +104,9 @@ class Eligibility:
         self.unready = "this node is catching up"
         #: Why the group or the cluster refuses the schema, or "".
         self.refusal = ""
+        #: How far each incomplete recorded backfill has come, if this node leads.
+        self.progress: list[str] = []
+        self.backfiller = Backfiller(host, self._view)
 
         # The inputs of the decision.
         self._recorded = NO_SCHEMAS
@@ -134,6 +140,8 @@ class Eligibility:
         for id_, machine in self._view.machines.items():
             for each in recorded.schemas.values():
                 bookkeeping_of(machine).old_callers.update(old_caller(type(machine), id_, each.description))
+        if (own := recorded.schemas.get(self._view.checksum)) is not None:
+            self.backfiller.set_description(own.description)
         self._cluster_refusal = "" if refusal is None else str(refusal)
         self._schedule_review()
 
@@ -372,6 +380,13 @@ class Eligibility:
                 self._timers_refreshed_in = leader
         elif any([state.has_backfills for state in self._view.states.values()]):
             await self._request(SchemaStep().encode())  # an empty step asks for one page
+        elif self.may_run and self.backfiller.layouts():
+            await self._request(_EMPTY_REQUEST)  # these layouts precede the next write set of this leader
+        elif self.may_run and (seconds := self.backfiller.seconds_until_page()) is not None:
+            if seconds:
+                self._review_after(min(seconds, RECHECK_SECONDS))
+            else:
+                await self._request(SchemaStep().encode())
 
     def _must_record_takeover(self) -> bool:
         """Whether this node leads and is eligible, but ``agreed.schemas_seen`` still names other leading schemas."""
@@ -424,6 +439,7 @@ class Eligibility:
         self._set_refusal(verdict.refusal)
         self._set_row_warning(self._view.why_unreadable() or verdict.warning)
         self.unready = self._why_unready()
+        self.progress = self.backfiller.progress() if host.leads() else []
         why_calls_wait = self.refusal if self.refusal else self.unready
         host.set_waiting(None if is_eligible else why_calls_wait)
 

@@ -19,8 +19,8 @@ A lone node and a restored cluster only warn of names and defaults, unless a new
 typed/tables/changes.py compares types and names.
 
 **The checksum** identifies a schema, and is the same on every Python. It covers stored names, types, defaults, indexes, events,
-upkeep and signatures, but not the bodies of methods. Its first half leaves out the values of the defaults. Schemas with the same first
-half are *variants*, and count as one release. So a default such as ``datetime.now()`` does not make each start a new release.
+upkeep and signatures, but not the bodies of methods. Its first half leaves out the values of the defaults. Schemas with the same
+first half are *variants*, and count as one release. So a default such as ``datetime.now()`` does not make each start a release.
 """
 
 import enum
@@ -56,10 +56,12 @@ from paxos.typed.tables.names import (
     encode_names,
     field_in_code,
     fields_in,
+    filled_in,
     names_of,
     union_of,
     without_defaults,
 )
+from paxos.typed.tables.recorded_backfills import backfills_of, filled_of
 from paxos.typed.tables.upkeep import UPKEEP_FORMAT, upkeep_of
 
 GUIDE: Final = "`paxos help change-your-code`"
@@ -90,7 +92,29 @@ class Schema:
             return []  # this is the first schema of its kind
         if (refusal := other_machines(kind, known, self.machines)) is not None:
             raise refusal
-        return [warning for check in self._checks(kind, known) for warning in check.run(lone=lone)]
+        warnings = [warning for check in self._checks(kind, known) for warning in check.run(lone=lone)]
+        for id_, names in self._inherited(known).items():
+            warnings += [
+                f"an earlier release has relied on the backfill {name}, so it will not run again. If it must, rename it"
+                for name in names
+                if name in backfills_of(self.owners[id_])
+            ]
+        return warnings
+
+    def description_in(self, known: RecordedSchemas) -> str:
+        """Returns the description to record. It also lists the backfills on which this schema relies, if any (rule 101).
+
+        A new schema *inherits* those of the schema that it follows. So it can drop ``filled()``, and a rollback still works.
+        """
+        inherited = self._inherited(known)
+        filled = {id_: sorted({*filled_of(each), *inherited.get(id_, ())}) for id_, each in self.owners.items()}
+        return (
+            f"{self.description}\n{msgspec.json.encode(filled).decode()}" if any(filled.values()) else self.description
+        )
+
+    def _inherited(self, known: RecordedSchemas) -> dict[int, list[str]]:
+        earlier = known.variants(self.checksum) or known.variants(known.of_majority())
+        return filled_in(earlier[0].description) if earlier else {}
 
     def names_in_the_way(self, kind: str, known: RecordedSchemas) -> list[str]:
         """Returns the names that an operator must drop, so that this schema fits at a lone node."""

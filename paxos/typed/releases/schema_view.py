@@ -15,6 +15,7 @@ from paxos.machine.statemachine import StateMachine
 from paxos.typed.bookkeeping import applied_state
 from paxos.typed.tables.loading import extended_layout
 from paxos.typed.tables.own_entries import OwnEntries
+from paxos.typed.tables.recorded_backfills import filled_of, why_unfilled
 
 
 class SchemaView:
@@ -35,7 +36,7 @@ class SchemaView:
         if not self.checksum or not all([state.has_layout for state in self.states.values()]):
             return False
         self._compare()
-        if self._violation or self.extended or self.unfinished_index():
+        if self._violation or self.extended or self.unfinished_index() or self._why_unfilled():
             return False
         for id_, state in self.states.items():
             if not state.is_shown:
@@ -56,11 +57,15 @@ class SchemaView:
             self.extended, self._violation = {}, str(error)
 
     def refusal(self) -> str:
-        """Returns why the stored types or an index refuse the schema, or ""."""
+        """Returns why the stored types, an index or a backfill refuse the schema, or ""."""
         if self._violation or self.extended:
             return self._violation
         indexes = [state.index_state(self.checksum) for state in self.states.values()]
-        return next((each.text for each in indexes if each.is_refused), "")
+        return next((each.text for each in indexes if each.is_refused), "") or self._why_unfilled()
+
+    def _why_unfilled(self) -> str:
+        owners = {id_: type(each) for id_, each in self.machines.items() if filled_of(type(each))}
+        return next(filter(None, [why_unfilled(self.states[id_].present(), owners[id_]) for id_ in owners]), "")
 
     def unfinished_index(self) -> str:
         """Describes an index of the recorded schema that is not complete. Returns "" if there is none."""

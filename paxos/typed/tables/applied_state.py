@@ -49,7 +49,8 @@ class AppliedState(Sections, StateMachine):
 
     @property
     def has_backfills(self) -> bool:
-        return self.backfills.count > 0
+        """Whether an index is being filled, or a table swept."""
+        return self._state.first_backfill() is not None
 
     def present(self) -> StoredState:
         """Returns the state with the very rows that write sets change."""

@@ -11,7 +11,7 @@ from paxos.typed.tables._index_keeper import IndexKeeper
 from paxos.typed.tables._rows import Rows
 from paxos.typed.tables._transaction import page_of
 from paxos.typed.tables.dropping import sweeper_for
-from paxos.typed.tables.stored import CURSOR, INDEX_MARK, StoredState
+from paxos.typed.tables.stored import COUNT_BYTES, CURSOR, INDEX_MARK, StoredState, record_key
 
 #: A page ends after so many rows or bytes. It then takes a few milliseconds.
 PAGE_ROWS: Final = 4000
@@ -22,7 +22,7 @@ SWEPT_BYTES: Final = 128 << 10
 
 def do_page(state: StoredState) -> list[TrackedRows]:
     """Does one page of the first backfill, in place. Returns the sections that it has changed. No transaction may be open."""
-    if (first := state.backfills.after(b"", True)) is None:
+    if (first := state.first_backfill()) is None:
         return []
     backfill, cursor = first
     name, _, index = backfill.partition(INDEX_MARK)
@@ -39,9 +39,16 @@ def do_page(state: StoredState) -> list[TrackedRows]:
 
 
 def finish_backfills(state: StoredState) -> None:
-    """Does all backfills at once and in place, for a state without a group."""
-    while state.backfills.count:
+    """Does these backfills at once and in place, for a state without a group."""
+    while state.first_backfill():
         do_page(state)
+
+
+def move_cursor(state: StoredState, name: str, done: int, following: bytes | None) -> TrackedRows:
+    """Stores the position of a recorded backfill, in place. Without a ``following`` key, it is complete."""
+    cursors = TrackedRows(state.backfills)
+    cursors.swap(record_key(name), None if following is None else CURSOR + done.to_bytes(COUNT_BYTES) + following)
+    return cursors
 
 
 def _sweep(state: StoredState, rows: Rows, page: list[bytes]) -> list[TrackedRows]:

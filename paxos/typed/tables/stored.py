@@ -8,8 +8,9 @@ can work on a state without the code. applied_state.py keeps a :class:`StoredSta
     the sections    sorted maps from bytes to bytes, which write sets change: one for the attributes, one for each table,
                     two for each index, and one for the cursors of the backfills
 
-A *backfill* goes through a table in pages, and its *cursor* is the key at which it goes on. It either fills a new index, or it is
-a *sweep*, which removes the values of dropped fields from the rows. The cursors are replicated, so a new leader can continue.
+A *backfill* goes through a table in pages, and its *cursor* is the key at which it goes on. It fills a new index, or it is a
+*sweep*, which removes the values of dropped fields from the rows, or it is a *recorded backfill*, which calls a method of the
+user. The cursors are replicated, so a new leader can continue.
 
 A checkpoint is a header with the layout, the attributes and the checksums, followed by one stream for each other section.
 """
@@ -37,6 +38,8 @@ BACKFILLS: Final = INDEX_MARK
 #: A cursor is stored as this byte and the key at which its backfill goes on. The key may be empty, but a row must not be.
 #: So this byte alone starts a backfill at the first row.
 CURSOR: Final = b">"
+#: The cursor of a recorded backfill has the number of its finished rows before the key, in so many bytes.
+COUNT_BYTES: Final = 8
 
 
 class _TableLayout(msgspec.Struct, array_like=True):
@@ -52,6 +55,7 @@ class _Layout(msgspec.Struct, array_like=True):
     key_values: dict[str, Annotated[bytes, msgspec.Meta(min_length=1)]]
     drops: tuple[bytes, ...] = ()
     dropped: frozenset[str] = frozenset()
+    records: dict[str, str] = {}  # left out if it is empty, so that nodes before format 8 compute the same bytes
 
 
 class _Head(msgspec.Struct, array_like=True):
@@ -99,6 +103,8 @@ class StoredState(NamedTuple):
     """The ids of the drops that the state has begun; see :mod:`paxos.typed.tables.dropping`."""
     dropped: frozenset[str] = frozenset()
     """The names that were dropped since the last class was recorded. Sweeps remove their values."""
+    records: dict[str, str] = {}  # noqa: RUF012 (no code changes it)
+    """The table of each recorded backfill that all leaders have kept right since it began. "": the group was born with it."""
 
     def copy(self) -> StoredState:
         """Returns a snapshot without copying rows. A change of one state does not reach the other."""
@@ -130,8 +136,8 @@ class StoredState(NamedTuple):
         tables = {
             name: _TableLayout(written_key_type(each.key_type), each.sweeps) for name, each in self.tables.items()
         }
-        layout = _Layout(self.recorded, self.defaults, tables, self.classes, self.key_values, self.drops, self.dropped)
-        return msgspec.msgpack.encode(layout, order="deterministic")
+        layout = self.recorded, self.defaults, tables, self.classes, self.key_values, self.drops, self.dropped
+        return msgspec.msgpack.encode((*layout, self.records) if self.records else layout, order="deterministic")
 
     def laid_out(self, data: bytes) -> StoredState:
         """Returns a state with another layout, the same rows, and the backfills that this needs. Raises ValueError."""
@@ -153,7 +159,11 @@ class StoredState(NamedTuple):
             tables[name] = Stored(read_key_type(new.key_type), old.rows, indexes, new.sweeps)
             if new.sweeps != old.sweeps and old.rows.count:
                 backfills.swap(_backfill_key(name), CURSOR)
+        for name, table in layout.records.items():
+            if self.records.get(name) not in ("", table):
+                backfills.swap(record_key(name), CURSOR if table in tables and tables[table].rows.count else None)
         state = self._replace(
+            records=layout.records,
             recorded=layout.recorded,
             defaults=layout.defaults,
             tables=tables,
@@ -168,8 +178,8 @@ class StoredState(NamedTuple):
         """Returns a state with these classes, and with exactly their indexes. Each new one gets a backfill. Raises ValueError."""
         indexes: dict[str, dict[bytes, StoredIndex]] = {name: {} for name in self.tables}
         backfills = Rows()
-        for name in self.tables:  # the sweeps go on
-            backfills.swap(_backfill_key(name), self.backfills.get(_backfill_key(name)))
+        for going_on in (*map(_backfill_key, self.tables), *map(record_key, self.records)):
+            backfills.swap(going_on, self.backfills.get(going_on))
         for index in sorted({index for each in classes.values() for index in each.values()}):
             definition = read_definition(index)
             if (table := self.tables.get(definition.table)) is None:
@@ -193,6 +203,20 @@ class StoredState(NamedTuple):
         """Returns the key at which the sweep of a table or the filling of an index goes on. None: it is done."""
         found = self.backfills.get(_backfill_key(table, index))
         return None if found is None else found.removeprefix(CURSOR)
+
+    def is_filled(self, name: str) -> bool:
+        """Whether a recorded backfill is complete."""
+        return name in self.records and self.backfills.get(record_key(name)) is None
+
+    def position(self, name: str) -> tuple[int, bytes]:
+        """Returns how many rows an incomplete recorded backfill has done, and the key at which it goes on."""
+        cursor = (self.backfills.get(record_key(name)) or b"").removeprefix(CURSOR)
+        return int.from_bytes(cursor[:COUNT_BYTES]), cursor[COUNT_BYTES:]
+
+    def first_backfill(self) -> tuple[bytes, bytes] | None:
+        """Returns the key and the cursor of the first backfill that needs no code of the user."""
+        first = self.backfills.after(b"", True)
+        return None if first is None or first[0].startswith(INDEX_MARK) else first
 
     def stored_index(self, index: bytes) -> StoredIndex:
         return self.tables[read_definition(index).table].indexes[index]
@@ -237,6 +261,11 @@ NO_STATE: Final = StoredState(b"", {}, {}, {}, {}, {}, Rows())
 
 def _backfill_key(table: str, index: bytes = b"") -> bytes:
     return table.encode() + INDEX_MARK + index
+
+
+def record_key(name: str) -> bytes:
+    """Returns the key for the cursor of a recorded backfill. It comes after all others."""
+    return INDEX_MARK + name.encode()
 
 
 def tables_in(machine: object) -> Mapping[str, Table[Any, Any]]:

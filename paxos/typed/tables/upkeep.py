@@ -23,5 +23,9 @@ class Upkeep:
 
 @cached
 def upkeep_of(owner: type) -> dict[str, Upkeep]:
-    """Returns the declarations of a class and of all its bases, in the order of their names."""
-    return {name: each for name in dir(owner) if isinstance(each := inspect.getattr_static(owner, name, None), Upkeep)}
+    """Returns the declarations of a class and of all its bases, in the order of their names. Raises TypeError."""
+    names = sorted({name for base in owner.__mro__ for name, each in vars(base).items() if isinstance(each, Upkeep)})
+    found = {name: inspect.getattr_static(owner, name) for name in names}
+    for name in [name for name in names if not isinstance(found[name], Upkeep | None)]:
+        raise TypeError(f"{owner.__name__}.{name} hides a declaration of a base. Declare it again, or use another name")
+    return {name: each for name, each in found.items() if each is not None}

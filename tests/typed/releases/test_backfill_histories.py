@@ -1,0 +1,129 @@
+"""Generated histories of releases with a backfill: no release that relies on its field ever sees a stale one (rule 101).
+
+``HISTORY_SEEDS`` has the first seeds of the nightly test, which plays 100 histories from each.
+"""
+
+import asyncio
+import os
+from contextlib import suppress
+
+import pytest
+
+import paxos
+from marks import nightly
+from paxos.testing import SimCluster
+from paxos.typed.releases import backfiller
+from priced_shop import FILLS, LATER, OLD, RELIES, REVERTED, roll_out, shop
+
+pytestmark = pytest.mark.slow
+
+STEPS, ROWS, NODES = 16, 40, (1, 2, 3)
+
+
+class History:
+    def __init__(self, cluster: SimCluster) -> None:
+        self.cluster, self.dice, self.groups = cluster, cluster.random, [""]
+        self.releases = dict.fromkeys(NODES, OLD)
+        self.stale_seen = 0
+
+    def at(self, node: int, name: str) -> paxos.Group:
+        return self.cluster.node(node).group(name) if name else self.cluster.node(node)
+
+    async def call(self) -> None:
+        """Writes or reads at any node. Each call returns the stale rows on which its release has relied."""
+        dice, node = self.dice, self.dice.choice(NODES)
+        with suppress(paxos.Refused, paxos.OutcomeUnknown, paxos.NodeClosed):
+            code, group = shop(self.releases[node]), self.at(node, dice.choice(self.groups))
+            if dice.random() < 0.5:
+                stale = await group.read(code.stale_seen(), consistency="stale", timeout=0.2)
+            elif dice.random() < 0.2:
+                stale = await group.execute(code.remove(dice.randrange(ROWS)), timeout=0.2)
+            else:
+                stale = await group.execute(code.set_prices([dice.randrange(ROWS)], dice.randrange(99)), timeout=0.2)
+            self.stale_seen += stale
+
+    async def calls(self) -> None:
+        while True:
+            await self.cluster.sleep(self.dice.choice([0.005, 0.05, 0.3]))
+            await self.call()
+
+    async def deploy(self, release: int, *nodes: int) -> None:
+        """Goes on after a refusal, and often does not wait: operators make mistakes."""
+        for node in nodes:
+            await self.cluster.crash(node)
+            self.releases[node] = release
+            started = await self.cluster.deploy(node, shop(release), kinds={"shop": shop(release)})
+            with suppress(paxos.SchemaDiffers, paxos.NotAvailable):
+                await started.wait_ready(self.dice.choice([0.1, 3]))
+
+    async def step(self) -> None:
+        dice, cluster = self.dice, self.cluster
+        what = dice.choice(["deploy"] * 3 + ["restart", "cut off", "checkpoint", "new group"])
+        node = dice.choice([*NODES, *(each for each in NODES * 2 if cluster.node(each) is cluster.leader())])
+        if what == "deploy":
+            release = dice.choice([OLD, REVERTED, FILLS, FILLS, RELIES, RELIES])
+            await self.deploy(release, *dice.sample(NODES, dice.randint(1, 3)))
+        elif what == "restart":
+            await cluster.crash(node, power=True)
+            await cluster.sleep(dice.choice([0, 2]))
+            await cluster.start(node)
+        elif what == "cut off":
+            cluster.partition([node], [each for each in NODES if each != node])
+            await cluster.sleep(2)
+            cluster.heal()
+        else:
+            with suppress(paxos.Refused, paxos.OutcomeUnknown, paxos.SchemaDiffers):
+                if what == "checkpoint":
+                    await cluster.node(node).admin.checkpoint()
+                elif len(self.groups) < 3:
+                    await cluster.node(node).create_group(name := f"g{len(self.groups)}", kind="shop", timeout=2)
+                    self.groups.append(name)
+
+    async def play(self) -> None:
+        cluster = self.cluster
+        await cluster.execute(shop(OLD).set_prices([*range(ROWS)], 1))
+        await self.deploy(REVERTED, 1)  # so that it is recorded before RELIES, and is no successor of that
+        callers = asyncio.create_task(self.calls())
+        for _ in range(STEPS):
+            await self.step()
+        # Each history can end well, and no rollback from a later release is refused.
+        await self.deploy(FILLS, *NODES)
+        for release in RELIES, LATER, RELIES:
+            await cluster.sleep(3)
+            for node in NODES:
+                await cluster.crash(node)
+                self.releases[node] = release
+                await roll_out(cluster, shop(release), node)
+        assert not callers.done(), callers.result()
+        callers.cancel()
+        for name in self.groups:
+            self.stale_seen += await self.at(1, name).read(shop(RELIES).stale_seen())
+        assert not self.stale_seen
+        await cluster.settle()
+
+
+def play(seed: int) -> None:
+    alarms: list[paxos.Alarm] = []
+    with SimCluster(shop(OLD), kinds={"shop": shop(OLD)}, seed=seed, limit=2000, on_alarm=alarms.append) as cluster:
+        cluster.run(History(cluster).play())
+    assert not [each for each in alarms if each.kind in ("command-failed", "bug", "diverged")]
+
+
+@pytest.fixture(autouse=True)
+def _small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(backfiller, "PAGE_ROWS", 2)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_history(seed: int) -> None:
+    play(seed)
+
+
+@pytest.mark.parametrize("first", nightly(*map(int, os.environ.get("HISTORY_SEEDS", "100 200 300").split())))
+def test_many_histories(first: int) -> None:
+    for seed in range(first, first + 100):
+        try:
+            play(seed)
+        except BaseException as error:
+            error.add_note(f"the seed is {seed}")
+            raise

@@ -1,0 +1,326 @@
+"""Recorded backfills (rule 101)."""
+
+import functools
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import Any
+
+import pytest
+
+import paxos
+from paxos.native.engine import formats
+from paxos.node.status.overview import take_overview
+from paxos.offline.backups.restore_group import GroupRestore
+from paxos.offline.rehearsal import Rehearsal, rehearse
+from paxos.testing import SimCluster
+from paxos.typed.releases import backfiller
+from priced_shop import FILLS, LATER, OLD, RELIES, REVERTED, roll_out, shop
+from simulation.brought_back import call, newest_checkpoint
+
+KEYS = [*range(40)]
+
+
+@pytest.fixture(autouse=True)
+def _small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(backfiller, "PAGE_ROWS", 4)
+
+
+def play(first: Any, story: Callable[[SimCluster], Awaitable[None]]) -> list[paxos.Alarm]:
+    alarms: list[paxos.Alarm] = []
+    with SimCluster(first, kinds={"shop": first}, seed=1, limit=1000, on_alarm=alarms.append) as cluster:
+        cluster.run(story(cluster))
+    return alarms
+
+
+async def deploy(cluster: SimCluster, *releases: int) -> None:
+    for release in releases:
+        await roll_out(cluster, shop(release))
+        await cluster.sleep(2)
+
+
+async def rehearsed(cluster: SimCluster, code: Any) -> Rehearsal:
+    await cluster.node(1).admin.checkpoint()
+    with newest_checkpoint(cluster, 1, "") as source:
+        return rehearse(source, code)
+
+
+async def waiting(cluster: SimCluster, node: int) -> list[str]:
+    take_overview(cluster.node(node)._runtime, 0)  # asks the other members
+    await cluster.sleep(0.1)
+    overview = take_overview(cluster.node(node)._runtime, 0)
+    assert overview is not None
+    return [each for each in overview.waiting if "backfill" in each]
+
+
+def test_idle_groups_are_filled() -> None:
+    async def story(cluster: SimCluster) -> None:
+        for group in cluster.node(1), await cluster.node(1).create_group("a", kind="shop"):
+            await group.execute(shop(OLD).set_prices(KEYS, 10))
+        await deploy(cluster, FILLS, RELIES)
+        for group in cluster.node(1), cluster.node(2).group("a"):
+            assert await group.read(shop(RELIES).stale()) == 0
+
+    assert not play(shop(OLD), story)
+
+
+@pytest.mark.parametrize("between", [OLD, REVERTED])
+def test_it_runs_again_after_a_release_without_it(between: int) -> None:
+    async def story(cluster: SimCluster) -> None:
+        await cluster.execute(shop(OLD).set_prices(KEYS, 10))
+        await deploy(cluster, FILLS, between)
+        await cluster.execute(shop(between).set_prices([7], 25))
+        assert "fill_cents has not run" in str((await rehearsed(cluster, shop(RELIES))).problem)
+        with pytest.raises(paxos.SchemaDiffers, match="fill_cents has not run"):
+            await roll_out(cluster, shop(RELIES), 3)
+        await roll_out(cluster, shop(FILLS), 1, 2)
+        await cluster.sleep(3)
+        await cluster.node(3).wait_ready(10)  # by itself
+        assert await cluster.node(3).read(shop(RELIES).stale()) == 0
+
+    play(shop(OLD), story)
+
+
+def test_a_node_that_relies_on_it_stops_when_an_old_release_leads() -> None:
+    async def story(cluster: SimCluster) -> None:
+        await cluster.execute(shop(OLD).set_prices(KEYS, 10))
+        await deploy(cluster, FILLS, RELIES)
+        await roll_out(cluster, shop(OLD), 1, 2)
+        cluster.partition([1, 2], [3])
+        await cluster.sleep(5)
+        await cluster.node(1).execute(shop(OLD).set_prices([7], 25))
+        cluster.heal()
+        await cluster.sleep(5)
+        with pytest.raises(paxos.Refused):
+            await cluster.node(3).read(shop(RELIES).stale(), consistency="stale", timeout=1)
+        assert await cluster.node(3).execute(shop(RELIES).remove(1)) == 0
+
+    assert {each.kind for each in play(shop(OLD), story)} >= {"wrong-code"}
+
+
+def test_a_later_release_keeps_the_record_also_in_its_new_groups() -> None:
+    async def story(cluster: SimCluster) -> None:
+        await cluster.execute(shop(OLD).set_prices(KEYS, 10))
+        await deploy(cluster, FILLS, RELIES, LATER)
+        await (await cluster.node(1).create_group("a", kind="shop")).execute(shop(LATER).set_prices(KEYS, 5))
+        await deploy(cluster, RELIES)
+        assert await cluster.node(1).group("a").read(shop(RELIES).stale()) == 0
+
+    assert not play(shop(OLD), story)
+
+
+def test_no_rollback_repeats_it() -> None:
+    async def story(cluster: SimCluster) -> None:
+        await cluster.execute(shop(OLD).set_prices(KEYS, 10))
+        await deploy(cluster, FILLS, RELIES)
+        tables = cluster.node(1).tables(shop(RELIES))
+        row = await tables.get("orders", 7)
+        assert row is not None
+        await tables.change(row.to_update(cents=995))
+        await deploy(cluster, LATER, FILLS)
+        assert await cluster.node(1).read(shop(FILLS).stale()) == 1
+
+    assert not play(shop(OLD), story)
+
+
+def test_it_follows_a_change_from_the_shell() -> None:
+    async def story(cluster: SimCluster) -> None:
+        await cluster.execute(shop(FILLS).set_prices(KEYS, 10))
+        tables = cluster.node(1).tables(shop(FILLS))
+        row = await tables.get("orders", 7)
+        assert row is not None
+        await tables.change(row.to_update(price=25), tables.to_insert("orders", -1, type(row.value)(3)))
+        await cluster.sleep(2)
+        assert await cluster.node(1).read(shop(FILLS).stale()) == 0
+        await deploy(cluster, RELIES)
+
+    assert not play(shop(FILLS), story)
+
+
+def test_a_restored_group_keeps_its_record_or_its_lack() -> None:
+    async def story(cluster: SimCluster) -> None:
+        await cluster.execute(shop(OLD).set_prices(KEYS, 10))
+        await cluster.node(1).admin.checkpoint()
+        with newest_checkpoint(cluster, 1, "") as before:
+            await deploy(cluster, FILLS, RELIES)
+            await cluster.node(1).admin.checkpoint()
+            ask = functools.partial(call, await cluster.connect(1))
+            with pytest.raises(paxos.ConfigError, match="fill_cents has not run"):
+                await GroupRestore(ask, before, "before", "shop").run(shop(RELIES))
+        with newest_checkpoint(cluster, 1, "") as after:
+            await GroupRestore(ask, after, "after", "shop").run()
+        assert await cluster.node(1).group("after").read(shop(RELIES).stale()) == 0
+
+    play(shop(OLD), story)
+
+
+def test_an_older_cluster_restores_no_record(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def restore(cluster: SimCluster) -> None:
+        await cluster.node(1).wait_ready()
+        monkeypatch.undo()  # the tool is new
+        with pytest.raises(paxos.ConfigError, match="paxos admin upgrade"):
+            await GroupRestore(functools.partial(call, await cluster.connect(1)), source, "a", "shop").run(shop(OLD))
+
+    with SimCluster(shop(FILLS), seed=1) as newer:
+        newer.run(newer.execute(shop(FILLS).set_prices(KEYS, 10)))
+        newer.run(newer.node(1).admin.checkpoint())
+        monkeypatch.setattr(formats, "NEWEST_FORMAT", 7)
+        with newest_checkpoint(newer, 1, "") as source:
+            play(shop(OLD), restore)
+
+
+# -- methods that fail, mixins and renamed tables
+
+
+class Numbers(paxos.Replicated):
+    numbers: paxos.Table[int, int]
+    inverses: paxos.Table[int, float]
+    squares: paxos.Table[int, int]
+
+    @paxos.command
+    def put(self, numbers: list[int]) -> None:
+        self.numbers.update({each: each for each in numbers})
+
+    @paxos.query
+    def counts(self) -> tuple[int, int]:
+        return len(self.inverses), len(self.squares)
+
+
+class Squaring:
+    @paxos.backfill("numbers")
+    def square(self: Any, key: int, number: int) -> None:
+        self.squares[key] = number**2
+
+
+class Failing(Squaring, Numbers):
+    @paxos.backfill("numbers")
+    def invert(self, key: int, number: int) -> None:
+        self.inverses[key] = 1 / number
+
+
+class Corrected(Failing):
+    @paxos.backfill("numbers")
+    def invert(self, key: int, number: int) -> None:
+        assert key >= -2, "it goes on with the page that has failed"
+        self.inverses[key] = number and 1 / number
+
+
+class Relying(Squaring, Numbers):
+    invert = paxos.filled()
+
+
+def test_a_row_that_raises_stops_only_its_backfill_until_a_correction() -> None:
+    async def story(cluster: SimCluster) -> None:
+        await cluster.execute(Numbers.put([*range(-10, 10)]))
+        assert "invert has not run" in (await rehearsed(cluster, Failing)).warnings[0]
+        await roll_out(cluster, Failing)  # readiness does not wait
+        await cluster.sleep(5)
+        await cluster.execute(Failing.put([10]))
+        assert await cluster.node(1).read(Failing.counts()) == (8, 20)
+        for node in 1, 2, 3:
+            [sentence] = await waiting(cluster, node)
+            assert "invert has done 8 of 20 rows, and has failed" in sentence
+        assert "invert has done 8 of 21 rows" in str((await rehearsed(cluster, Relying)).problem)
+        await roll_out(cluster, Corrected)
+        await cluster.sleep(2)
+        assert await cluster.node(1).read(Corrected.counts()) == (21, 20)
+        assert not await waiting(cluster, 1)
+        await roll_out(cluster, Relying)
+
+    alarms = play(Numbers, story)
+    assert {(each.kind, type(each.error)) for each in alarms} == {("command-failed", ZeroDivisionError)}
+    assert "Failing.numbers[0]" in alarms[0].text
+    assert len(alarms) < 15
+
+
+def test_a_returned_row_is_a_mistake() -> None:
+    class Returning(Numbers):
+        @paxos.backfill("numbers")
+        def double(self, key: int, number: int) -> Any:
+            return 2 * number
+
+    async def story(cluster: SimCluster) -> None:
+        await cluster.execute(Numbers.put([1]))
+        await roll_out(cluster, Returning)
+
+    assert "assign self.numbers[key]" in str(play(Numbers, story)[0].error)
+
+
+def test_a_renamed_table_keeps_the_record_and_another_table_does_not() -> None:
+    def counting(table: str) -> Any:
+        @paxos.stored_as("Numbers", renamed="numbers")
+        class Counting(paxos.Replicated):
+            renamed: paxos.Table[int, int]
+            inverses: paxos.Table[int, float]
+            squares: paxos.Table[int, int]
+            visits: int = 0
+
+            @paxos.backfill(table)
+            def square(self, key: int, number: int) -> None:
+                self.visits += 1
+
+            @paxos.command
+            def visited(self) -> int:
+                return self.visits
+
+        return Counting
+
+    class Squared(Squaring, Numbers): ...
+
+    async def story(cluster: SimCluster) -> None:
+        await cluster.execute(Numbers.put(KEYS))
+        for code, visits in (Squared, None), (counting("renamed"), 0), (counting("squares"), len(KEYS)):
+            await roll_out(cluster, code)
+            await cluster.sleep(2)
+            assert visits is None or await cluster.execute(code.visited()) == visits
+
+    assert not play(Numbers, story)
+
+
+def test_a_new_group_starts_complete_even_with_first_rows() -> None:
+    class Seeded(Failing):
+        def __init__(self) -> None:
+            self.numbers[0] = 0
+
+    async def story(cluster: SimCluster) -> None:
+        await cluster.execute(Seeded.put([1]))
+        await cluster.sleep(2)
+        assert await cluster.node(1).read(Seeded.counts()) == (0, 0)
+        await roll_out(cluster, Relying)
+        await (await cluster.node(1).create_group("a", kind="shop")).execute(Relying.put([1]))
+
+    assert not play(Seeded, story)
+
+
+# -- without a node
+
+
+def test_a_unit_test_calls_the_method() -> None:
+    machine = Failing()
+    machine.invert(4, 4)
+    with pytest.raises(ZeroDivisionError):
+        machine.invert(0, 0)
+    assert dict(machine.inverses) == {4: 0.25}
+    Relying().put([1])
+
+
+def test_wrong_declarations_are_refused() -> None:
+    @dataclass
+    class Misspelt(Numbers):
+        @paxos.backfill("number")
+        def fill(self, key: int, number: int) -> None: ...
+
+    class Hiding(Failing):
+        def invert(self, key: int, number: int) -> None: ...
+
+    async def waits(self: object, key: int, row: int) -> None: ...
+
+    declare: Any = paxos.backfill
+    for mistake, text in (
+        (Misspelt, "no such table"),
+        (Hiding, "hides a declaration"),
+        (lambda: declare(waits), "name of its table"),
+        (lambda: declare("numbers")(waits), "plain method"),
+        (lambda: declare("numbers")(lambda self, row: None), "plain method"),
+    ):
+        with pytest.raises(TypeError, match=text):
+            mistake()
