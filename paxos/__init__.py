@@ -14,7 +14,8 @@
 
 This cluster has one node. ``paxos help tutorial`` goes on to three. For a name below, try ``help(paxos.Node)``::
 
-    your state           Replicated, command, query, Table, Index, Expiry, Context; for a new release: stored_as, retired
+    your state           Replicated, command, query, Table, Index, Expiry, Context; for a new release: stored_as, retired,
+                         backfill, filled
     a state of bytes     StateMachine, SnapshotWriter, SnapshotReader
     run a node           Node, Options, Access, Tuning, init
     other processes      connect, connect_sync, Client
@@ -61,6 +62,7 @@ if TYPE_CHECKING:
     from paxos.typed.commands import command, query
     from paxos.typed.replicated import Replicated
     from paxos.typed.tables.index import Expiry, Index
+    from paxos.typed.tables.recorded_backfills import backfill, filled
     from paxos.typed.tables.table import Table
 
 _CORE = os.path.join(__path__[0], "_core")
@@ -155,9 +157,11 @@ __all__ = [
     "UnknownVersion",
     "UnusedData",
     "VersionRefused",
+    "backfill",
     "command",
     "connect",
     "connect_sync",
+    "filled",
     "init",
     "query",
     "request",
@@ -187,6 +191,7 @@ _MODULES = {
     "typed.replicated": ("Replicated",),
     "machine.statemachine": ("Consistency", "SnapshotReader", "SnapshotWriter", "StateMachine"),
     "typed.tables.index": ("Expiry", "Index"),
+    "typed.tables.recorded_backfills": ("backfill", "filled"),
     "typed.tables.table": ("Table",),
     "group.members.member_table": ("Member", "Members"),
     "node.bootstrap": ("init",),

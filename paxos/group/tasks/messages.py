@@ -397,6 +397,8 @@ class Facts(Message, frozen=True):
     zone: Text = ""  # the table of groups knows the zones only if there are named groups
     build: Text | None = None  # None: unknown
     kinds_hash: Text = ""  # of the names of its kinds; only nodes with the same kinds should have the same build
+    #: The progress of the recorded backfills in the groups that the sender leads, truncated to MOST_FACTS.
+    backfills: Annotated[list[Text], Meta(max_length=MOST_FACTS)] = []
 
 
 class SpaceLeft(Message, frozen=True):

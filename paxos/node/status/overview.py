@@ -203,6 +203,7 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool, fresh_ns: int) -
     waiting += runtime.cluster.versions.waits_for({"", *kinds})
     waiting += schemas.mixed()
     waiting += _mixed_builds(facts)
+    waiting += [each for reported in facts.values() for each in reported.backfills]
     waiting += _paused_groups(runtime.groups.table.rows.copy(), facts)
     return Overview(
         health="down" if outages else "degraded" if degraded else "healthy",

@@ -22,7 +22,7 @@ from contextlib import suppress
 from typing import Final, NamedTuple, get_args
 
 from paxos.alarm import LIMITS, LastAlarm
-from paxos.errors import NodeClosed, printable
+from paxos.errors import NodeClosed, group_title, printable
 from paxos.group.checkpoints.schedule import CheckpointPolicy
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.members.member_table import node_names
@@ -197,7 +197,7 @@ class Survey:
         engine, own = self._engine, self._engine.node_id
         troubles = dict.fromkeys(self._groups.failed.copy(), FAILED)
         most_lag = leads = 0
-        paused = []
+        paused, backfills = [], list[str]()
         for id_, group in self._groups.snapshot().items():  # this loop must be fast enough for 10,000 groups
             state, leadership = group.state, group.leadership
             if state.outside is not None or state.tombstoned or self._groups.has_moved(id_):
@@ -207,6 +207,8 @@ class Survey:
             most_lag = max(most_lag, lag)
             if group.agreed.context.paused:
                 paused.append(id_)
+            if group.leader_work.backfills:
+                backfills += [f"{group_title(group.name)}: {each}" for each in group.leader_work.backfills]
             if id_ != 0 and leadership.leader_id == own:
                 leads += 1
             if state.error is not None or state.hangs:
@@ -248,6 +250,7 @@ class Survey:
             zone=self._zone,
             build=self.build,
             kinds_hash=self.kinds_hash,
+            backfills=backfills[:MOST_FACTS],
         )
 
     def _slow(self) -> list[tuple[str, str]]:

@@ -36,6 +36,7 @@ from paxos.group.system import records as r
 from paxos.group.system.answers import AnswerCode
 from paxos.group.system.caller_table import MOST_VALUES
 from paxos.group.system.timers import NEVER_SECONDS, due_ns, has_timers
+from paxos.machine.calls import BUILT_IN_MARK
 from paxos.machine.context import WriteSetContext
 from paxos.native.engine._timeline import times_after
 from paxos.typed.write_sets._write_set_applier import write_sets_of
@@ -257,7 +258,11 @@ cdef class Branch:
         if until is None:
             return [AnswerCode.NOT_RUN] * len(calls)
         cdef Py_ssize_t full_bytes = self.timers_bytes + FULL_BYTES - self._share_limit(machine)
-        cdef list outcomes = self.states[machine].run((<RunningCall?>self._running).track(machine, calls), until, full_bytes)
+        state = self.states[machine]
+        before = state.journal.checksum() if state.methods and any([each.startswith(BUILT_IN_MARK) for each in calls]) else None
+        cdef list outcomes = state.run((<RunningCall?>self._running).track(machine, calls), until, full_bytes)
+        if before is not None and before != state.journal.checksum():       # the backfills must begin again (rule 101)
+            self.end_with(self._system.agreed.schemas_seen, {machine: state.layout_after_edit()})
         self.calls_run += len(outcomes)
         if not_run := len(calls) - len(outcomes):
             return [*outcomes, *[AnswerCode.NOT_RUN] * not_run]

@@ -133,6 +133,10 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
     def refusal(self) -> str:
         return self.eligibility.refusal
 
+    @property
+    def backfills(self) -> list[str]:
+        return self.eligibility.progress
+
     def set_schemas(self, classes: RecordedSchemas, refusal: SchemaDiffers | None) -> None:
         self.eligibility.set_schemas(classes, refusal)
 
@@ -323,8 +327,11 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
                 raise
             self.eligibility.refuse_first_state(error)
             return None
+        backfiller = self.eligibility.backfiller
+        for id_, state in branch.states.items():
+            state.run_methods_with(partial(backfiller.do_page, id_))
         if not self._agreed.has_begun:
-            branch.end_with(self.eligibility.next_schemas_seen(as_leader=True), {})
+            branch.end_with(self.eligibility.next_schemas_seen(as_leader=True), backfiller.first_layouts(branch.states))
         if runs_calls and not self._has_run_calls:
             self._has_run_calls = True
             branch.retry_timers()  # this process may have a corrected body, which no checksum shows
@@ -334,7 +341,14 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
         return branch
 
     def _correcting_branch(self) -> Branch | None:
-        """Returns a branch whose only write set corrects a page of an index. None: all fit the time zone rules here."""
+        """Returns a branch whose only write set must precede all calls of this leader, or None.
+
+        It corrects the records of the backfills (rule 101), or a page of an index that has other time zone rules.
+        """
+        if self._agreed.has_begun and (layouts := self.eligibility.backfiller.layouts()):
+            branch = Branch(self._applier.machines, self._since, self._engine.now, runs_calls=False)
+            branch.end_with(self._agreed.schemas_seen, layouts)
+            return branch
         for id_, state in write_sets_of(self._applier.machines.system).states.items():
             for index, own in state.own_entries.items():
                 if state.present().is_complete(index) and (changes := own.corrections()):
