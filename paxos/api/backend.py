@@ -7,16 +7,16 @@ are in seconds.
 """
 
 import io
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, Protocol
 
 from paxos.group.events.feed import Feed
 from paxos.group.members.member_table import Members
 from paxos.group.tasks._pending import BLOCK
-from paxos.group.tasks.completion import Completion
+from paxos.group.tasks.completion import Completion, Then
 from paxos.group.tasks.subscriptions import NextChange
-from paxos.machine._calls import Query
-from paxos.machine.calls import Command
+from paxos.machine._calls import EncodedCall, Query
+from paxos.machine.calls import Command, encoded_context, with_context
 from paxos.status import Leader
 
 if TYPE_CHECKING:  # a client must not import the node's modules
@@ -108,6 +108,37 @@ def read_in_block(calls: GroupCalls, *arguments: Any) -> None:
         calls.read(*arguments)
     else:
         block.read(calls, *arguments)
+
+
+def use_context[G](group: G, context: Callable[[], dict[str, str]] | None) -> G:
+    """Makes a new node, client or group attach its caller's context to each command and query (rule 104)."""
+    if context is not None:
+        vars(group)["_calls"] = _Attaching(vars(group)["_calls"], context)
+    return group
+
+
+class _Attaching:
+    """Wraps the methods of :class:`NodeCalls` that take typed calls, or return a group."""
+
+    def __init__(self, calls: Any, context: Callable[[], dict[str, str]]) -> None:
+        self._calls, self.context = calls, context
+        self.execute = lambda done, value, *rest: calls.execute(done, *_attached([value], context), *rest)
+        self.propose = lambda done, value, *rest: calls.propose(done, *_attached([value], context), *rest)
+        self.execute_many = lambda done, values, *rest: calls.execute_many(done, _attached(values, context), *rest)
+        self.propose_many = lambda done, values, *rest: calls.propose_many(done, _attached(values, context), *rest)
+        self.read = lambda done, queries, *rest: calls.read(done, _attached(queries, context), *rest)
+        self.named = lambda name: _Attaching(calls.named(name), context)
+
+    def create_group(self, done: Completion, *rest: object) -> None:
+        self._calls.create_group(Then(done, lambda calls: _Attaching(calls, self.context)), *rest)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._calls, name)
+
+
+def _attached(values: Iterable[object], context: Callable[[], dict[str, str]]) -> list[object]:
+    tail = encoded_context(context())
+    return [type(x)(x.method, with_context(x.data, tail)) if isinstance(x, EncodedCall) else x for x in values]
 
 
 class Unpicklable:

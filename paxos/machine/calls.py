@@ -10,10 +10,13 @@ such a class. A *key* is the caller's idempotency key, and a *fingerprint* detec
 import re
 import threading
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache
 from operator import itemgetter
 from typing import Any, Final, Protocol
+
+import msgspec
 
 from paxos.alarm import ends_process
 from paxos.errors import ConfigError, InvalidValue, error_text
@@ -30,6 +33,8 @@ WITHHELD_TYPE: Final = int.from_bytes(WITHHELD_MARK)
 BUILT_IN_MARK: Final = b"@"
 NOT_AS_BYTES: Final = "the call does not begin with the name of a method. Make it with the class, or with tables()"
 _FIRST_BYTE: Final = itemgetter(slice(1))
+#: The largest context, as JSON. The trace headers and the baggage of the W3C fit.
+MOST_CONTEXT_BYTES: Final = 16_000
 
 
 class Permitted(bytes):
@@ -147,6 +152,41 @@ def split_user(name: str) -> tuple[str, str | None]:
     return name, None
 
 
+def encoded_context(context: object) -> bytes:
+    """Returns the value for :func:`with_context`, or b"" for an empty context. Raises InvalidValue."""
+    try:
+        text = msgspec.json.encode(msgspec.convert(context, dict[str, str]), enc_hook=str.__str__)  # for subclasses
+        if len(text) > MOST_CONTEXT_BYTES:
+            raise ValueError(f"it has {len(text)} bytes")
+    except ValueError as error:
+        raise InvalidValue(
+            f"the function in context= must return a dict[str, str] of up to {MOST_CONTEXT_BYTES} bytes, but it has returned "
+            f"{context!r:.200}: {error}. Nothing was sent"
+        ) from None
+    size = 1 + len(
+        text
+    )  # the tag of a default and its size come first. JSON has no zero byte, so that marks its beginning
+    return b"%c%c%c\0%b" % (0x91, 0x80 | size & 0x7F, size >> 7, text) if context else b""
+
+
+def with_context(call: bytes, context: bytes) -> bytes:
+    """Adds a last argument, whose name ``with`` no parameter can have (rule 104).
+
+    It is tagged as being at its default. So a fingerprint leaves it out, and the decoder of each release skips it.
+    """
+    head, _, arguments = call.partition(b")")
+    return b"%b%bwith)%b%b" % (head, b"" if head.endswith(b"(") else b",", arguments, context) if context else call
+
+
+def context_in(call: object) -> dict[str, str]:
+    """Returns the context of a call. It is empty if there is none, or a forged one."""
+    data = call.data if isinstance(call, EncodedCall) else call
+    if isinstance(data, bytes) and data.endswith((b"(with)", b",with)"), 0, data.find(b")") + 1):
+        with suppress(ValueError, RecursionError):
+            return msgspec.json.decode(data[-MOST_CONTEXT_BYTES:].rpartition(b"\0")[2], type=dict[str, str])
+    return {}
+
+
 def label_of(owner: type | None, query: object) -> str | None:
     """Returns a name such as ``Bank.balance`` for a query of this class. The name never has arbitrary text from the caller."""
     data = query.data if isinstance(query, Query) else query
@@ -216,7 +256,8 @@ def _validated(machine: StateMachine, values: Sequence[bytes]) -> list[bytes]:
             other = bytes(memoryview(other))
             if (wrong := _violation(machine, value, other)) is not None:
                 raise _invalid(machine, "replaced", i, len(values), value, wrong)
-            value = other
+            is_lost = takes_commands and not context_in(other)
+            value = with_context(other, encoded_context(context_in(value))) if is_lost else other
         found.append(value)
     return found
 
