@@ -95,6 +95,11 @@ def refuse_password(address: object) -> None:
         )
 
 
+def check_function(name: str, function: object) -> None:
+    if function is not None and (not callable(function) or inspect.iscoroutinefunction(function)):
+        raise ConfigError(f"{name}={function!r} must be a plain function: the library does not await coroutines")
+
+
 def _is_id(node: object) -> bool:
     return isinstance(node, int) and not isinstance(node, bool) and 0 < node <= MAX_ID
 
@@ -389,6 +394,8 @@ class Options:
       before ``open`` ends.
     - ``SyncNode`` calls it on the thread that opens the node, and later on the thread that applies values.
     """
+    context: Callable[[], dict[str, str]] | None = None
+    """Function that returns the context of each call in this process, as for :func:`paxos.connect`. Clients keep their own."""
 
     def __post_init__(self) -> None:
         _check_fields(self)
@@ -432,10 +439,8 @@ class Options:
             raise ConfigError(f"option auto_init={self.auto_init!r} must be True or False")
         if not isinstance(self.follow, Collection) or len(self.follow) > 8 or not all(map(_is_id, self.follow)):
             raise ConfigError(f"option follow={self.follow!r}: give up to 8 node ids, as in (2, 3)")
-        if self.on_alarm is not None and (not callable(self.on_alarm) or inspect.iscoroutinefunction(self.on_alarm)):
-            raise ConfigError(
-                f"option on_alarm={self.on_alarm!r} must be a plain function: the node does not await coroutines"
-            )
+        check_function("option on_alarm", self.on_alarm)
+        check_function("option context", self.context)
         if self.election_timeout < 3 * tuning.heartbeat:
             raise ConfigError(
                 f"option election_timeout={self.election_timeout} s must be at least three times "
@@ -507,6 +512,7 @@ class NodeOptions(TypedDict, total=False):
     archive: str | os.PathLike[str] | None
     tuning: Tuning
     on_alarm: Callable[[Alarm], object] | None
+    context: Callable[[], dict[str, str]] | None
 
 
 def engine_options(options: Options) -> dict[str, Any]:

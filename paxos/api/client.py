@@ -15,9 +15,11 @@ from collections.abc import Callable, Sequence
 from types import TracebackType
 from typing import Any, ClassVar, Self
 
+from paxos.api.backend import use_context
 from paxos.api.group import FirstGroup, SyncFirstGroup
 from paxos.api.opening import Opening
 from paxos.api.waiting import LoopWaiter, ThreadAnswer
+from paxos.config import check_function
 from paxos.errors import NodeClosed
 from paxos.group.tasks.completion import Completion, complete_with
 from paxos.remote.client import writes
@@ -127,6 +129,7 @@ def connect(
     tls_ca: File = None,
     tls_cert: File = None,
     tls_key: File = None,
+    context: Callable[[], dict[str, str]] | None = None,
 ) -> Opening[Client]:
     """Connects to a node of another process. Await the call, or write ``async with paxos.connect(...) as client:``.
 
@@ -143,17 +146,17 @@ def connect(
         name the host in its address. The client reads the files again for each new connection.
     :param tls_cert: a file with the certificate of this client, if the nodes require one.
     :param tls_key: the private key for ``tls_cert``, if the key is in a separate file.
+    :param context: a function that returns a small dict, such as the headers of the present trace. It runs once for each write or
+        read, in the caller's task or thread. The hooks of :func:`around` get the dict. A retry with a key may have another one.
     :raises ConfigError: an address is not valid, or a file is unusable.
     :raises AccessDenied: all nodes refuse the user and the password, or they need TLS.
     :raises NotAvailable: no node could be reached in time. The message has the reason for each address.
     """
 
     async def connected() -> Client:
-        return Client(
-            await _linked(
-                address, timeout, ClusterIdentity(), UserCredentials(user, password, tls_ca, tls_cert, tls_key)
-            )
-        )
+        check_function("context", context)
+        credentials = UserCredentials(user, password, tls_ca, tls_cert, tls_key)
+        return use_context(Client(await _linked(address, timeout, ClusterIdentity(), credentials)), context)
 
     return Opening(connected())
 
@@ -281,7 +284,10 @@ def connect_sync(
     tls_ca: File = None,
     tls_cert: File = None,
     tls_key: File = None,
+    context: Callable[[], dict[str, str]] | None = None,
 ) -> SyncClient:
     """Connects to a node of another process, for programs with threads. Parameters and errors are those of
     :func:`connect`."""
-    return SyncClient(_ClientThread(address, timeout, UserCredentials(user, password, tls_ca, tls_cert, tls_key)))
+    check_function("context", context)
+    credentials = UserCredentials(user, password, tls_ca, tls_cert, tls_key)
+    return use_context(SyncClient(_ClientThread(address, timeout, credentials)), context)

@@ -7,6 +7,7 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final, Protocol, Self
 from weakref import WeakValueDictionary
 
+from paxos.api.backend import use_context
 from paxos.config import Options
 from paxos.errors import IF_NO_MEMBER, DirectoryInUse
 from paxos.group.system.shared_folders import shared_folders
@@ -159,4 +160,4 @@ class AnyNode:
         if metrics is not None:
             self._metrics = metrics
             metrics.watch(self)
-        return self
+        return use_context(self, options.context)

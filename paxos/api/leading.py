@@ -7,6 +7,7 @@ time that its node has applied while it led. The next job begins only after the 
 from collections.abc import Sequence
 from typing import Any
 
+from paxos.api.backend import use_context
 from paxos.api.group import Group, SyncGroup, parts_of
 from paxos.api.waiting import blocking
 from paxos.errors import Fenced
@@ -37,12 +38,12 @@ class Tenure(LocalGroup):
         backend, self._waiter = parts_of(group)
         calls = backend.rpcs
         super().__init__(calls.runtime, calls._applying, calls.group, None)
-        self._is_sync = isinstance(group, SyncGroup)
+        self._is_sync, self._context = isinstance(group, SyncGroup), getattr(backend, "context", None)
         self._leadership, self._lease_ns = (leader.node_id, leader.version), nanoseconds(lease)
         self._is_over = False
 
     def handle(self) -> Group | SyncGroup:
-        return SyncGroup(self) if self._is_sync else Group(self, self._waiter)
+        return use_context(SyncGroup(self) if self._is_sync else Group(self, self._waiter), self._context)
 
     def end(self) -> None:
         self._is_over = True

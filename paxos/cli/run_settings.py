@@ -110,7 +110,7 @@ def _keys_of(table: Any, prefix: str = "") -> Iterator[tuple[str, Any]]:
     """Yields the keys of a dataclass, and the types of their values. A key in a table is ``TABLE.NAME``."""
     for name, hint in get_type_hints(table).items():
         choices = get_args(hint) if isinstance(hint, UnionType) else (hint,)
-        if name not in ("options", "folder", "on_alarm"):
+        if name not in ("options", "folder", "on_alarm", "context"):
             yield prefix + name, Path if os.PathLike[str] in choices or name == "require_mount" else choices[0]
         if dataclasses.is_dataclass(choices[0]):
             yield from _keys_of(choices[0], f"{name}.")

@@ -19,13 +19,20 @@ cdef class Cost:
 
 @cython.final
 cdef class CommandTimer:
+    def __cinit__(self):
+        self.costs = {}
+
+    def totals(self):
+        cdef Cost cost
+        return {name: (cost.calls, cost.time / 1e9, cost.failures) for name, cost in self.costs.copy().items()}
+
+    cdef Cost cost_of(self, name):
+        return self.costs.get(name) or self.costs.setdefault(name if len(self.costs) < MOST_NAMES else "other", Cost())
+
     cdef int64_t record(self, name, int64_t calls, int64_t begun) except? -1:
         cdef int64_t now = self.now(self.context)
         if name is not self.last_name:
-            cost = self.costs.get(name)
-            if cost is None:
-                cost = self.costs.setdefault(name if len(self.costs) < MOST_NAMES else "other", Cost())
-            self.last_name, self.last_cost = name, <Cost>cost
+            self.last_name, self.last_cost = name, self.cost_of(name)
         self.last_cost.calls += calls
         self.last_cost.time += now - begun
         if now - begun > self.longest:

@@ -17,9 +17,10 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, Unpack, cast
 
 from paxos.alarm import Alarm
+from paxos.api.backend import use_context
 from paxos.api.client import Client
 from paxos.api.node import Node, end_killed
-from paxos.config import NodeOptions, Options, Tuning, engine_options
+from paxos.config import NodeOptions, Options, Tuning, check_function, engine_options
 from paxos.errors import (
     ConfigError,
     Fenced,
@@ -410,6 +411,7 @@ class SimCluster:
         process = _Process(self, replica, replica.handle)
         self._processes[replica.id] = process
         self._nodes[replica.id] = process.thread.new_context().run(Node, process, replica.runtime, self.loop)
+        use_context(self._nodes[replica.id], replica.cluster.node_options.context)
         self.connections.started(replica.id, self._nodes[replica.id], process.thread)
         self.loop.wake()
 
@@ -584,7 +586,10 @@ class SimCluster:
         replica = self.cluster.leader()
         return None if replica is None else self._nodes.get(replica.id)
 
-    async def connect(self, *nodes: int, breaks: float = 0.0, link: Link | None = None, timeout: float = 5.0) -> Client:
+    async def connect(
+        self, *nodes: int, breaks: float = 0.0, link: Link | None = None, timeout: float = 5.0,
+        context: Callable[[], dict[str, str]] | None = None,
+    ) -> Client:  # fmt: skip
         """Returns a real client with simulated connections, as :func:`paxos.connect` does. It closes with the cluster.
 
         :param nodes: the ids of the nodes that the client knows, in the order in which it tries them. Default: all nodes.
@@ -599,8 +604,9 @@ class SimCluster:
             raise ConfigError(f"breaks={breaks!r} must be a chance from 0 to 1, such as 0.1")
         if not isinstance(link, Link | None):
             raise ConfigError(f"link={link!r} must be a Link, such as Link(round_trip=0.1)")
+        check_function("context", context)
         ids = [replica.id for replica in map(self._replica, nodes or self._factories)]
-        return await self.connections.new_client(ids, breaks, timeout, link)
+        return use_context(await self.connections.new_client(ids, breaks, timeout, link), context)
 
     async def sleep(self, seconds: float) -> None:
         """Waits for this many simulated seconds, like ``asyncio.sleep``."""

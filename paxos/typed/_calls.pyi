@@ -95,6 +95,9 @@ class CommandRunner:
     def ask[T](self, call: Callable[[], T]) -> T:
         """Runs ``wake_at`` like a query."""
 
+def as_query[T](transaction: TableTransaction, machine: object, name: str, call: Callable[[], T]) -> T:
+    """Runs code of the user within the time limit. A change of the state raises TypeError, and is taken back."""
+
 @final
 class Answerer:
     """Runs the queries of one class. ``calls`` decodes them, and ``results`` encodes their results.
@@ -113,6 +116,7 @@ class Answerer:
         check: Callable[[Any, object], None],
         refused: Callable[[Any, Malformed], Exception],
         transaction: TableTransaction,
+        observe: Callable[..., Any] | None,
     ) -> None: ...
     def answer(self, machine: object, queries: Iterable[object]) -> list[object]:
         """Returns a copy of the result for each Query, and the encoded outcome for each query in bytes."""

@@ -7,6 +7,8 @@ runs each command in a transaction, and returns its *outcome*: the encoded resul
 
 Releases may differ. ``lacked`` collects the fields that only the caller's class has, or only this one, so that a command cannot
 reset them by accident. A call that meets stored data which this release cannot read is *refused*, and changes nothing.
+
+If the class has hooks, ``observe`` begins them before a call. They end only when its outcome is settled; see around.py.
 """
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
@@ -166,7 +168,7 @@ cdef class CommandRunner:
     cdef Decoder calls
     cdef TableTransaction transaction
     cdef Journal journal
-    cdef object machine, results, encode, refused, failed, stores_frames
+    cdef object machine, results, encode, refused, failed, stores_frames, observe
     cdef dict old_callers
 
     def __init__(self, machine, rules, TableTransaction transaction not None, refused, failed, dict old_callers=None,
@@ -174,6 +176,7 @@ cdef class CommandRunner:
         self.machine, self.transaction, self.journal = machine, transaction, transaction.journal
         self.calls, self.results, self.encode = rules.commands, rules.results, rules.results.encode_result
         self.refused, self.failed, self.old_callers, self.stores_frames = refused, failed, old_callers, stores_frames
+        self.observe = rules.observe
 
     def run(self, calls, int64_t until=INT64_MAX, int64_t full_bytes=INT64_MAX):
         cdef set lacked = set()
@@ -210,12 +213,13 @@ cdef class CommandRunner:
                 values.insert(0, self.machine)
             except BaseException as error:
                 self.mark(_name_in(<bytes>call) if plan is None else plan.name)
+                _count_failure(plan)
                 outcomes.append(self.counted(self.refused(error)) if isinstance(error, Malformed) else self.failure(plan, error))
             else:
                 self.mark(plan.name)
                 if lacked:
                     self.transaction.lacked = frozenset(lacked)
-                outcomes.append(self.outcome(plan, values))
+                outcomes.append(self.outcome(plan, values, call))
             finally:
                 leave_context(context)
             if self.journal is not None and self.journal.size >= full_bytes:
@@ -229,10 +233,12 @@ cdef class CommandRunner:
     cdef inline int mark(self, bytes name) except -1:
         return 0 if self.journal is None else self.journal.begin(CALL, name)
 
-    cdef bytes outcome(self, CallPlan plan, list values):
+    cdef bytes outcome(self, CallPlan plan, list values, call):
         """Runs a command in a transaction. A result that cannot be sent undoes the command."""
         cdef CallLimit limit = self.transaction.limit
         cdef bytes outcome
+        failure = None
+        hooks = None if self.observe is None else self.observe(self.transaction, self.machine, plan.label, call)
         self.transaction.begin(self.machine)
         try:
             try:
@@ -249,13 +255,17 @@ cdef class CommandRunner:
                 self.journal.count(len(outcome))
             self.transaction.commit(self.machine)
         except BaseException as error:
-            result = outcome = None
+            result, outcome, failure = None, None, error
             self.undo(plan.label, error)
+            _count_failure(plan)
             if (refusal := _refusal(self.transaction, error)) is not None:
                 return self.counted(_outcomes.refused(f"is refused: {refusal!s:.2000}. Nothing was changed"))
             if isinstance(error, plan.method.raises) and error is not limit.error:
                 return self.declared(plan, error)
             return self.failure(plan, error)
+        finally:
+            if hooks is not None:
+                hooks.end(failure)
         return outcome
 
     cdef undo(self, label, error):
@@ -300,40 +310,55 @@ cdef class CommandRunner:
             leave_context(context)
 
     cdef run_wake(self, str name, call):
+        label, failure = f"{type(self.machine).__name__}.{name}", None
+        hooks = None if self.observe is None else self.observe(self.transaction, self.machine, label, b"")
         (<Journal?>self.journal).begin(TIMER, name.encode())
         self.transaction.begin(self.machine)
         try:
-            self.limited(call)
+            _limited(self.transaction.limit, call)
             self.transaction.commit(self.machine)
         except BaseException as error:
-            self.undo(f"{type(self.machine).__name__}.wake", error)
+            failure = error
+            self.undo(label, error)
             raise _refusal(self.transaction, error) or error
+        finally:
+            if hooks is not None:
+                hooks.end(failure)
 
     def ask(self, call):
         context = self.transaction.contexts.enter()
         try:
-            return self.run_wake_at(call)
+            return as_query(self.transaction, self.machine, "wake_at", call)
         finally:
             leave_context(context)
 
-    cdef run_wake_at(self, call):
-        self.transaction.begin_query(self.machine)
-        try:
-            result = self.limited(call)
-            self.transaction.check_query(self.machine, "wake_at")
-        except BaseException as error:
-            _free_variables(error)
-            raise _refusal(self.transaction, error) or error
-        finally:
-            self.transaction.end_query(self.machine)
-        return result
 
-    cdef limited(self, call):
-        try:
-            self.transaction.limit.start()
-            return call()
-        finally:
-            self.transaction.limit.stop()
+cpdef as_query(TableTransaction transaction, machine, str name, call):
+    transaction.begin_query(machine)
+    try:
+        result = _limited(transaction.limit, call)
+        transaction.check_query(machine, name)
+    except BaseException as error:
+        _free_variables(error)
+        raise _refusal(transaction, error) or error
+    finally:
+        transaction.end_query(machine)
+    return result
+
+
+cdef _limited(CallLimit limit, call):
+    try:
+        limit.start()
+        return call()
+    finally:
+        limit.stop()
+
+
+cdef _count_failure(CallPlan plan):
+    cdef CommandTimer timer = command_timer_used()
+    if timer is not None and plan is not None:
+        cost = timer.cost_of(plan.label)
+        cost.failures += 1
 
 
 cdef bytes _name_in(bytes call):
@@ -389,11 +414,11 @@ cdef class Answerer:
 
     cdef Decoder calls
     cdef TableTransaction transaction
-    cdef object results, encode, check, refused
+    cdef object results, encode, check, refused, observe
     cdef public bint is_at_caller
 
-    def __init__(self, Decoder calls not None, results, check, refused, TableTransaction transaction not None):
-        self.transaction = transaction
+    def __init__(self, Decoder calls not None, results, check, refused, TableTransaction transaction not None, observe):
+        self.transaction, self.observe = transaction, observe
         self.calls, self.results, self.encode, self.check, self.refused = calls, results, results.encode_result, check, refused
 
     def answer(self, machine, queries):
@@ -428,6 +453,11 @@ cdef class Answerer:
         except Malformed as error:
             raise self.refused(machine, error) from None
         cdef object number = <size_t><void *>machine        # same as id(machine)
+        cdef CommandTimer timer = None if self.transaction.thread else command_timer_used()
+        cdef int64_t begun = 0 if timer is None else timer.now(timer.context)
+        hooks = failure = None
+        if self.observe is not None and not (self.transaction.thread or self.transaction.queries):
+            hooks = self.observe(self.transaction, machine, plan.label, call)
         self.transaction.begin_query(machine)
         answering[number] = plan.method
         cdef CallLimit limit = None if self.transaction.thread else self.transaction.limit
@@ -452,6 +482,9 @@ cdef class Answerer:
                 if limit is not None:
                     limit.stop()
         except BaseException as error:
+            failure = error
+            if timer is not None:
+                _count_failure(plan)
             if self.is_at_caller and is_from_handler(error):
                 raise
             if self.is_at_caller and isinstance(error, ImportError):
@@ -468,6 +501,10 @@ cdef class Answerer:
         finally:
             del answering[number]
             self.transaction.end_query(machine)
+            if hooks is not None:
+                hooks.end(failure)
+            if timer is not None:
+                timer.record(plan.label, 1, begun)
         return outcome if method is None else method.result(outcome)
 
 

@@ -44,9 +44,9 @@ class Bookkeeping:
     __slots__ = ("answerer", "applied", "class_values", "old_callers", "state", "transaction")
 
     def __init__(self, state: StateSpec, transaction: TableTransaction) -> None:
-        self.state, self.transaction = state, transaction
+        self.state, self.transaction, rules = state, transaction, state.rules
         #: Decodes and runs the queries, and encodes their results.
-        self.answerer = Answerer(state.rules.queries, state.rules.results, _check_query, _unknown_query, transaction)
+        self.answerer = Answerer(rules.queries, rules.results, _check_query, _unknown_query, transaction, rules.observe)
         #: The class-level attributes at the start. Checkpoints do not store them, so a later assignment is an error.
         self.class_values = state.class_values()
         #: The recorded schemas that lack fields of this class.

@@ -14,6 +14,7 @@ import inspect
 from collections.abc import Collection, Iterator
 from typing import Any
 
+from paxos.typed.around import observer_of
 from paxos.typed.codec._shapes import Shape
 from paxos.typed.codec.annotations import Annotations, AnnotationSite
 from paxos.typed.codec.caching import cached
@@ -33,6 +34,8 @@ class ClassRules:
         self.owner = owner
         check_state(owner)
         declarations = _declarations(owner)
+        #: Begins the hooks around a call. None: the class has none.
+        self.observe = observer_of(owner)
 
         #: The annotations of the state and of the commands, and the classes of the events.
         self.logged = Annotations()

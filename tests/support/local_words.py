@@ -69,6 +69,12 @@ class Words(Counter, Dict[str]):
     def surroundings(self) -> tuple[decimal.Decimal, str]:
         return decimal.Decimal(1) / 3, TENANT.get()
 
+    @paxos.around
+    def adopt_tenant(self, name: str, context: dict[str, str]) -> Iterator[None]:
+        if context:
+            TENANT.set(f"{context['tenant']} in {os.getpid()}")
+        yield
+
     @paxos.query
     def times(self) -> tuple[float, float, int]:
         return self.paxos.steady, self.paxos.now, os.getpid()

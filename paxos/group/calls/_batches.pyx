@@ -250,6 +250,10 @@ cdef class _Attempt:
     cdef int64_t proposed_at, until, lifetime_start, expiry
     cdef readonly int64_t gathered  # ns that the first call has waited for other calls
 
+    @property
+    def values(self):
+        return self.batch.values
+
     cdef object resumed(self):
         self.batch.has_left = True
         return self.batch.sender.resume(self.batch, self.ticket, self.lifetime_start, self.expiry, self.proposed_at)

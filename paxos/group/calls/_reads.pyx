@@ -13,6 +13,7 @@ wrong. Stale reads are then *held*.
 cimport cython
 from libc.stdint cimport int64_t, uint64_t
 from paxos.group.calls._run_queue cimport QueuedWork, RunQueue
+from paxos.machine._command_timer cimport command_timer_use
 from paxos.native.engine._meter cimport Meter
 from paxos.native.engine._queues cimport clock_now
 from paxos.native.engine._receiver cimport Callers
@@ -299,6 +300,8 @@ cdef class WaitingReads(QueuedWork):
         cdef Py_ssize_t count = len(read.queries)
         cdef bint has_ended = True
         cdef int outer = self.running.enter(-1, False)
+        if meter.counts:
+            command_timer_use(meter.query_timer)
         try:
             self.running.begin_queries(read.queries)
             if count > 1:
@@ -318,6 +321,8 @@ cdef class WaitingReads(QueuedWork):
             return NO_RESULT
         finally:
             self.running.leave(outer)
+            if meter.counts:
+                command_timer_use(None)
             now = clock_now(&meter.clock)
             meter.ran(begun, now)
             self.run_queue.note_queries(begun, now, self.slice_ns)

@@ -506,7 +506,7 @@ class Proposals(Callers):
             caller, _, called_at = entry[:3]  # `called_at` is None if the call is not timed
             fail(caller, self.counted(self._state.explain(error_type(text))))
             if called_at is not None and _is_call(caller):
-                self.call_failed("write", called_at)
+                self.call_failed("write", called_at, getattr(caller, "values", ()))
 
     def end_all(self, make: Callable[[], PaxosError]) -> None:
         """Ends each waiting proposal with a new error."""
@@ -545,7 +545,9 @@ class Proposals(Callers):
     ) -> None:
         if _is_call(caller):
             ran = self.slow.run_since(self._state.name, called)
-            course = Course(moment, taken, begun, ended, getattr(caller, "gathered", 0), ran)
+            course = Course(
+                moment, taken, begun, ended, getattr(caller, "gathered", 0), ran, getattr(caller, "values", ())
+            )
             self.slow.answered(self._state.name, "write", called, course, now, alone=self._engine.alone)
 
     def slow_queries(self, machine: int, queries: Sequence[object], begun: int, ended: int) -> None:
@@ -555,15 +557,15 @@ class Proposals(Callers):
         self.slow.ran(SlowCommand(self._state.name, name, len(queries), (ended - begun) / 1e9), ended, on_worker=False)
 
     def slow_read(self, read: Read, begun: int, ended: int) -> None:
-        course = Course(read.moment, read.taken, begun, ended)
+        course = Course(read.moment, read.taken, begun, ended, calls=read.queries)
         if read.local:  # even a local read must wait while another thread uses the state machines
             shared = self._own_thread() or any(map(stores_state, self.machines.values()))
-            course = Course(None, read.begun if shared else begun, begun, ended)
+            course = Course(None, read.begun if shared else begun, begun, ended, calls=read.queries)
         self.slow.answered(self._state.name, "read", read.begun, course, ended, alone=self._engine.alone)
 
-    def call_failed(self, kind: str, called: int) -> None:
+    def call_failed(self, kind: str, called: int, calls: Sequence[object]) -> None:
         """Notes that a "write" or a "read" has ended without a result."""
-        self.slow.failed(self._state.name, kind, called, on_worker=self._own_thread())
+        self.slow.failed(self._state.name, kind, called, calls, on_worker=self._own_thread())
 
 
 class RequestProposals(Proposals):

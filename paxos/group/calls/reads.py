@@ -24,7 +24,7 @@ limits. If the state changes all the same, the read begins again (rule 20).
 """
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -64,7 +64,7 @@ class Reads(WaitingReads):
     While ``unverified()``, stale reads wait, because the next instances may show that the state is wrong (rule 19). All other
     reads wait for these instances anyway.
 
-    Slow reads are reported to ``callers``. ``failed("read", start_time)`` is called for each read that times out.
+    Slow reads are reported to ``callers``. ``failed("read", start_time, queries)`` gets each read that times out.
     """
 
     def __init__(
@@ -77,7 +77,7 @@ class Reads(WaitingReads):
         tokens: Iterator[int],
         callers: Callers,
         run_queue: RunQueue,
-        failed: Callable[[str, int], object],
+        failed: Callable[[str, int, Sequence[object]], object],
         unverified: Callable[[], bool] = bool,
     ) -> None:
         super().__init__(engine, state, machines, known, unverified, callers, run_queue)
@@ -204,7 +204,7 @@ class Reads(WaitingReads):
             self._waiting -= 1
         text = f"the {len(read.queries)} queries of this read {why}; nothing was read. Try again with fewer queries at once"
         complete_with(read.completion, NotAvailable(text))
-        self._failed("read", read.begun)
+        self._failed("read", read.begun, read.queries)
 
     # -- time limits
 
@@ -259,7 +259,7 @@ class Reads(WaitingReads):
                 ),
             )
             if read not in cancelled:
-                self._failed("read", read.begun)
+                self._failed("read", read.begun, read.queries)
 
     def end_late(self, now: int) -> None:
         """Ends stale reads whose deadline has passed. Those that only wait while ``apply`` runs have no timer."""
@@ -278,7 +278,7 @@ class Reads(WaitingReads):
                     )
                 ),
             )
-            self._failed("read", read.begun)
+            self._failed("read", read.begun, read.queries)
 
     def end(self) -> None:
         """Ends all waiting reads with an error. Call this when the group stops accepting reads."""

@@ -8,6 +8,7 @@ import gc
 import logging
 import sys
 from collections import deque
+from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from msgspec import Struct
@@ -15,6 +16,7 @@ from msgspec import Struct
 from paxos.alarm import Alarms
 from paxos.errors import group_title
 from paxos.group.tasks.garbage import freeze_if_slow
+from paxos.machine.calls import context_in
 from paxos.native.engine._meter import Meter
 from paxos.native.engine._node_engine import NodeEngine
 
@@ -105,6 +107,8 @@ class Course(NamedTuple):
     gathered: int = 0
     #: From when to when this node has run the call as the leader of a typed group.
     ran: tuple[int, int] | None = None
+    #: The commands or queries of its batch, which have the context.
+    calls: Sequence[object] = ()
 
 
 class SlowCalls:
@@ -195,16 +199,16 @@ class SlowCalls:
                 others = sum(filter(None, busy))
                 parts["queue"] = others + course.begun - course.taken
                 parts["event loop"] = sum(end - begin for begin, end in waits) - others
-        self._report(group, kind, now - called, parts, called if course.ran else ready, failed=False)
+        self._report(group, kind, now - called, parts, called if course.ran else ready, course.calls, failed=False)
 
-    def failed(self, group: str, kind: str, called: int, *, on_worker: bool) -> None:
+    def failed(self, group: str, kind: str, called: int, calls: Sequence[object], *, on_worker: bool) -> None:
         """Reports a call that has ended without a result, if it was slow. ``on_worker``: it may have waited for a worker."""
         now = self._engine.now()
         if now - called >= self.meter.limit:
             parts: dict[str, int | None] = dict.fromkeys(PARTS)
             if not on_worker:
                 parts["log write"] = self._written_since(called, self.meter.log_time(now), now)
-            self._report(group, kind, now - called, parts, now, failed=True)
+            self._report(group, kind, now - called, parts, now, calls, failed=True)
 
     def _written_since(self, called: int, written: int, until: int) -> int | None:
         before = self.meter.log_time_at(called)
@@ -215,7 +219,16 @@ class SlowCalls:
         first, last = self.meter.busy_at(begin), self.meter.busy_at(end)
         return None if first is None or last is None else min(max(last - first, 0), end - begin)
 
-    def _report(self, group: str, kind: str, took: int, parts: dict[str, int | None], since: int, failed: bool) -> None:
+    def _report(
+        self,
+        group: str,
+        kind: str,
+        took: int,
+        parts: dict[str, int | None],
+        since: int,
+        calls: Sequence[object],
+        failed: bool,
+    ) -> None:
         """Logs a warning. It names the slowest command that ended after ``since`` and could have blocked the group."""
         self._logged_at = now = self._engine.now()
         self.meter.limit = 2 * took
@@ -229,4 +242,5 @@ class SlowCalls:
         collected = self._full_collections() > self._collections[0] and took < _NS_PER_BLOCK * sys.getallocatedblocks()
         call = SlowCall(group, kind, took / 1e9, seconds, command, failed, collected)
         self._calls.append((now, call))
-        self._alarms.log(logging.WARNING, "%s", call)
+        context = next(filter(None, map(context_in, calls)), None)  # only for the log: any user may see a status
+        self._alarms.log(logging.WARNING, "%s%s", call, f"; its context: {context!r:.500}" if context else "")

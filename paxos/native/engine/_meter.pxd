@@ -28,7 +28,7 @@ cdef class Meter:
     cdef public bint counts
     cdef public int64_t limit, notable, grain
     cdef int64_t busy               # time in which the applying thread has run state machines
-    cdef CommandTimer command_timer                  # for the applying thread
+    cdef CommandTimer command_timer, query_timer     # for the applying thread
     cdef int64_t called             # the newest result of `call_begins`
     cdef object called_object
     cdef uint64_t moment            # packed timestamps of the instance whose results are being delivered; see `unpack`

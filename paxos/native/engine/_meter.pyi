@@ -32,8 +32,10 @@ class Meter:
         """Returns how long state machines had run on the applying thread by the time ``at``. None: no longer known."""
     def unpack(self, moment: int) -> tuple[int, int]:
         """Returns the time at which the engine has queued an event, and ``log_time`` at that time."""
-    def commands(self) -> dict[str, tuple[int, float]]:
-        """Returns the number of calls and their seconds, by the name of the command."""
+    def commands(self) -> dict[str, tuple[int, float, int]]:
+        """Returns the number of calls, their seconds and the number of failures, by the name of the command."""
+    def queries(self) -> dict[str, tuple[int, float, int]]:
+        """Like ``commands``, for the queries that have run since ``counts`` was set."""
     @property
     def values(self) -> int:
         """Number of applied values."""

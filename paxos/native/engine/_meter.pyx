@@ -9,7 +9,7 @@ cimport cython
 from libc.stdint cimport int64_t
 from paxos.native.engine._histogram cimport BOUNDS, BUCKET_COUNT, Histogram, shared_get
 from paxos.native.engine._queues cimport clock_now, clock_real
-from paxos.machine._command_timer cimport Cost, CommandTimer
+from paxos.machine._command_timer cimport CommandTimer
 
 cdef object WRAP_TICKS = 4294967296
 
@@ -39,13 +39,11 @@ cdef class Meter:
         self.errors, self.called_object = {}, 0
         self.limit = self.notable = self.grain = 1LL << 61
         clock_real(&self.clock)
-        self.command_timer = CommandTimer()
-        self.command_timer.costs = {}
-        self.command_timer = self.new_command_timer()
+        self.command_timer, self.query_timer = self.new_command_timer(), self.new_command_timer()
 
     cdef CommandTimer new_command_timer(self):
         cdef CommandTimer command_timer = CommandTimer.__new__(CommandTimer)
-        command_timer.now, command_timer.context, command_timer.costs = self.clock.now, self.clock.context, self.command_timer.costs
+        command_timer.now, command_timer.context = self.clock.now, self.clock.context
         return command_timer
 
     cdef void ran(self, int64_t begun, int64_t now) noexcept:
@@ -97,7 +95,10 @@ cdef class Meter:
         return ticks << 14, written * 16_000
 
     def commands(self):
-        return {name: ((<Cost>cost).calls, (<Cost>cost).time / 1e9) for name, cost in self.command_timer.costs.copy().items()}
+        return self.command_timer.totals()
+
+    def queries(self):
+        return self.query_timer.totals()
 
     def histograms(self):
         return histogram_read(&self.apply), histogram_read(&self.whole)

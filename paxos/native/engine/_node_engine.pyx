@@ -576,7 +576,7 @@ cdef class NodeEngine:
         cdef Meter meter = Meter()
         meter.engine, meter.clock, meter.timings = self, self.host.queues.clock, &self.host.timings
         meter.stalls = &self.host.queues.stalls
-        meter.command_timer = meter.new_command_timer()
+        meter.command_timer, meter.query_timer = meter.new_command_timer(), meter.new_command_timer()
         return meter
 
     def histograms(self):

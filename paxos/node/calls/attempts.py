@@ -110,6 +110,10 @@ def keyed_chunk(
     return [KeyedCalls(0, machine, len(values), lifetime_start, expiry, user, digests).encode(), *values]
 
 
+class _AnswerTo(Future[Answer]):
+    values: Sequence[bytes]  # of its attempt, for the warning about a slow call
+
+
 class NodeWrite(RetriedWrite):
     """A batch that this node proposes for ``machine``, on any thread. The ``keys`` of its calls are their requests.
 
@@ -211,7 +215,8 @@ class NodeWrite(RetriedWrite):
 
     def propose(self, chunk: list[bytes], calls: Sequence[bytes] = ()) -> Awaitable[Answer]:
         """Proposes one record, or a record and its values. ``calls`` are the user's values in them."""
-        answer: Future[Answer] = Future()
+        answer = _AnswerTo()
+        answer.values = calls
         proposed_at, proposals = self.group.engine.now(), self.group.proposals
         left = max(self.attempt_deadline() - proposed_at / 1e9, 0)
         if calls:

@@ -35,7 +35,7 @@ class GroupSnapshot:
         self.outside = group.state.outside is not None
         self.needs_checkpoint = group.state.needs_checkpoint
         self.limits = group.alarms.limits
-        self.members = group.members.now
+        self.members, self.machines = group.members.now, group.agreed.machines
         self.reads = group.reads.answered
         self.checkpoint, self.checkpoint_size = group.checkpoints.newest, group.checkpoints.size
         self.checkpoint_failed = group.checkpoints.failures.last is not None

@@ -25,6 +25,13 @@ OF_NODE: Final = {
     "After 256 names, further ones count as other.",
     "command_seconds_total": "Time in which this node has run each `command`. Divide its rate by that of "
     "paxos_commands_total to get the mean duration of a call.",
+    "command_failures_total": "Runs of each `command` that have raised an exception, declared or not, or were refused.",
+    "queries_total": "Queries that this node has run, by `query`, such as Bank.balance. After 256 names, further ones count as "
+    "other. The local reads of clients are left out.",
+    "query_seconds_total": "Time in which this node has run each `query`.",
+    "query_failures_total": "Runs of each `query` that have raised an exception.",
+    "table_rows": "Rows of each `table`, by a stored name such as Bank.accounts, summed over the groups on this node.",
+    "table_bytes": "Encoded size of the keys, rows and indexes of each `table`, summed over the groups on this node.",
     "local_reads_total": "Reads of typed classes that the clients of this node have reported, by `outcome`: local if the client "
     "has run the read itself, and otherwise the reason why a node has.",
     "log_written_bytes_total": "Bytes written to the log.",

@@ -1,5 +1,6 @@
 """Exports node metrics to ``prometheus_client``. Native code keeps the counters, so this module runs only for a scrape."""
 
+from collections import Counter
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final, get_args
 
@@ -29,8 +30,8 @@ _ROLES: Final = ("follower", "pre-candidate", "preparing", "leader")
 class Collector:
     """The metrics of nodes, for a registry of ``prometheus_client``: ``REGISTRY.register(Collector(node))``.
 
-    A registry takes only one such collector, so name all nodes of the process at once. A node counts proposals and applied
-    values once it has a collector, and commands from its start. A closed node reports only that it is neither healthy
+    A registry takes only one such collector, so name all nodes of the process at once. A node counts proposals, queries and
+    applied values once it has a collector, and commands from its start. A closed node reports only that it is neither healthy
     nor ready. In a forked child process, the collector reports nothing.
 
     :param nodes: objects of the classes ``Node`` and ``SyncNode``, with different node ids.
@@ -73,6 +74,7 @@ class Collector:
                 _add_node(samples, snapshot, meter)
                 self._add_overview(samples, node_id, runtime)
                 _add_groups(samples, snapshot, self._max_groups)
+                _add_tables(samples, snapshot)
         yield from (family for family in families.values() if family.samples)
 
     def _add_overview(self, samples: _Samples, node_id: int, runtime: NodeRuntime) -> None:
@@ -141,11 +143,28 @@ def _add_node(samples: _Samples, snapshot: NodeSnapshot, meter: Meter) -> None:
         samples.where(peer=str(peer)).add(
             peer_connected=link.connected, peer_round_trip_seconds=link.round_trip / 1e9, peer_queued_bytes=link.queued
         )
-    for command, (calls, seconds) in meter.commands().items():
-        samples.where(command=command).add(commands_total=calls, command_seconds_total=seconds)
+    for name, (calls, time, failed) in meter.commands().items():
+        samples.where(command=name).add(commands_total=calls, command_seconds_total=time, command_failures_total=failed)
+    for name, (calls, time, failed) in meter.queries().items():
+        samples.where(query=name).add(queries_total=calls, query_seconds_total=time, query_failures_total=failed)
     histograms = (*snapshot.histograms, *meter.histograms())
     for name, histogram in zip(("log_write", "round_trip", "apply", "proposal"), histograms, strict=True):
         samples.histogram(f"{name}_duration_seconds", histogram)
+
+
+def _add_tables(samples: _Samples, snapshot: NodeSnapshot) -> None:
+    """Sums over all groups, so that only the schemas decide the number of series."""
+    rows, sizes = Counter[str](), Counter[str]()
+    for machine in [each for group in snapshot.groups.values() for each in group.machines.values()]:
+        if machine.commands_of is not None:
+            from paxos.typed.bookkeeping import applied_state  # lazy: a node of bytes loads no typed code
+
+            for name, table in applied_state(machine).present().tables.items():
+                label = f"{machine.commands_of.__name__}.{name}"
+                rows[label] += table.rows.count
+                sizes[label] += table.rows.size + sum(index.entries.size for index in table.indexes.values())
+    for label, count in rows.items():
+        samples.where(table=label).add(table_rows=count, table_bytes=sizes[label])
 
 
 def _add_groups(samples: _Samples, snapshot: NodeSnapshot, most: int) -> None:

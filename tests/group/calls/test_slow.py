@@ -95,7 +95,11 @@ class Scene:
 
 
 def play(
-    story: Callable[[Scene], Awaitable[None]], bank: type[Bank] = Bank, way: str = "leader", limit: float = 0.2
+    story: Callable[[Scene], Awaitable[None]],
+    bank: type[Bank] = Bank,
+    way: str = "leader",
+    limit: float = 0.2,
+    context: Any = None,
 ) -> None:
     async def main() -> None:
         leader = (await sim.node(1).status()).leader_id
@@ -114,6 +118,7 @@ def play(
 
     options: Any = {
         "slow_call": limit,
+        "context": context,
         "election_timeout": 10,
         "tuning": paxos.Tuning(heartbeat=2, window=8, batch_bytes=4096),
     }
@@ -236,6 +241,30 @@ def test_a_failed_call_says_what_is_unknown() -> None:
     play(story)
 
 
+@pytest.mark.parametrize("at_client", [False, True])
+def test_the_line_has_the_context_of_its_call(caplog: pytest.LogCaptureFixture, at_client: bool) -> None:
+    def context() -> dict[str, str]:
+        return {"trace": "first\nsecond", "long": "x" * 9000}
+
+    async def story(s: Scene) -> None:
+        group = await s.sim.connect(s.at, context=context) if at_client else s.group
+        for call in (
+            lambda: group.execute(Bank.audit("x")),
+            lambda: group.execute(Bank.audit("x"), key="key"),
+            lambda: group.execute_many([Bank.deposit(1)] * 500 + [Bank.audit("x")]),
+            lambda: group.read(Bank.report("x")),
+        ):
+            caplog.clear()
+            with caplog.at_level(logging.WARNING, "paxos"):
+                await call()
+            (line,) = [line for line in caplog.messages if "a slow" in line]
+            assert (r"{'trace': 'first\nsecond', 'long': 'xx" in line, len(line) < 1000) == (True, True)
+            assert "second'" not in repr(s.recent())
+            await s.rest()
+
+    play(story, context=None if at_client else context)
+
+
 def test_lines_have_a_bounded_rate_and_other_nodes_show_them(caplog: pytest.LogCaptureFixture) -> None:
     async def story(s: Scene) -> None:
         with caplog.at_level(logging.WARNING, "paxos"):
@@ -248,8 +277,8 @@ def test_lines_have_a_bounded_rate_and_other_nodes_show_them(caplog: pytest.LogC
         lines = [line for line in caplog.messages if "slow" in line]
         assert [line.startswith(f"node {s.at}: a slow write in group 'tenant' took 0.") for line in lines] == [True] * 2
         assert lines[1].endswith("apply 0.750 s; Bank.audit in group 'tenant' took 0.750 s for 3 calls")
-        assert s.runtime.slow.meter.commands()["Bank.audit"] == (8, pytest.approx(8 * DELAY))
-        assert s.runtime.slow.meter.commands()["Bank.deposit"] == (4, 0)
+        assert s.runtime.slow.meter.commands()["Bank.audit"] == (8, pytest.approx(8 * DELAY), 0)
+        assert s.runtime.slow.meter.commands()["Bank.deposit"] == (4, 0, 0)
         elsewhere = s.sim.node(s.at % 3 + 1)._local.runtime
         take_overview(elsewhere, 0)
         await s.sim.sleep(0.1)

@@ -109,6 +109,13 @@ def scene(nodes: SqlNodes) -> Iterator[Scene]:
         yield Scene(nodes, stack)
 
 
+def test_a_hook_gets_the_context_wherever_the_query_runs(scene: Scene) -> None:
+    with paxos.connect_sync(scene.address, timeout=DEADLINE, context=lambda: {"tenant": "ada"}) as client:
+        group = mapped(client.group(scene.name))
+        wait_until(lambda: group.read(Words.surroundings())[1] == f"ada in {os.getpid()}", "the hook has run here")
+        assert at_node(group, Words.surroundings())[1].partition(" in ")[0] == "ada"
+
+
 def counted(client: paxos.SyncClient, outcome: str, read: Callable[[], object]) -> None:
     """Repeats a read until the node has counted one with this outcome."""
 

@@ -93,6 +93,73 @@ async def test_each_command_is_timed_and_a_slow_one_is_logged(tmp_path: Path, ca
         assert any("a slow write" in line for line in caplog.messages)
 
 
+class Shelf(paxos.Replicated):
+    books: paxos.Table[int, str]
+
+    @paxos.command(raises=KeyError)
+    def lend(self, number: int) -> str:
+        return self.books.pop(number)
+
+    @paxos.command
+    def fill(self, count: int) -> None:
+        self.books.update((number, "x" * (1000 // count)) for number in range(count))
+
+    @paxos.query
+    def title(self, number: int) -> str:
+        time.sleep(0.002)
+        return self.books[number]
+
+
+@story
+async def test_failures_queries_and_tables_are_summed_over_the_groups(tmp_path: Path) -> None:
+    options: Any = {"state_machine": Shelf, "kinds": {"shelf": Shelf}, "serve": (served := f"unix:{tmp_path}/s")}
+    async with paxos.Node.open(tmp_path / "d", node_id=1, cluster=book(1), **options) as node:
+        collector = Collector(node, max_groups=0)
+        async with paxos.connect(served) as client:
+            for group in node, await client.create_group("g", kind="shelf"):
+                await group.execute_many([Shelf.fill(10), Shelf.lend(0)], timeout=DEADLINE)
+                await group.read_many([Shelf.title(1), Shelf.title(2)], timeout=DEADLINE)
+                with pytest.raises(paxos.PartialOutcome):
+                    await group.execute_many([Shelf.lend(0), Shelf.fill(0), Shelf.lend(0)], timeout=DEADLINE)
+                with pytest.raises(KeyError):
+                    await group.read(Shelf.title(0), timeout=DEADLINE)
+                await group.execute(b"unknown()", timeout=DEADLINE)
+                with pytest.raises(paxos.VersionRefused):
+                    await group.read(b"unknown()", timeout=DEADLINE)
+        names = "commands_total", "command_failures_total"
+        commands = [figure(collector, name, command=f"Shelf.{each}") for each in ("lend", "fill") for name in names]
+        assert commands == [6, 4, 4, 0]
+        assert [figure(collector, name, query="Shelf.title") for name in ("queries_total", "query_failures_total")] == [
+            6,
+            2,
+        ]
+        assert figure(collector, "query_seconds_total", query="Shelf.title") >= 0.012
+        assert figure(collector, "table_rows", table="Shelf.books") == 18
+        assert 1800 < figure(collector, "table_bytes", table="Shelf.books") < 2200
+        labels = [each.labels for family in collector.collect() for each in family.samples]
+        assert {each.get("command") or each.get("query") for each in labels} == {
+            None,
+            "Shelf.lend",
+            "Shelf.fill",
+            "Shelf.title",
+        }
+
+
+@story
+async def test_the_names_of_commands_are_bounded(tmp_path: Path) -> None:
+    def fail(self: object) -> None:
+        raise KeyError
+
+    many: Any = type(
+        "Many", (paxos.Replicated,), {f"c{each}": paxos.command(raises=KeyError)(fail) for each in range(300)}
+    )
+    async with paxos.Node.open(tmp_path, node_id=1, cluster=book(1), state_machine=many) as node:
+        with pytest.raises(paxos.PartialOutcome):
+            await node.execute_many([getattr(many, f"c{each}")() for each in range(300)], timeout=DEADLINE)
+        names = "commands_total", "command_failures_total"
+        assert [figure(Collector(node), name, command="other") for name in names] == [300 - 256] * 2
+
+
 @story
 async def test_a_typed_group_counts_its_calls_as_values(tmp_path: Path) -> None:
     async with paxos.Node.open(tmp_path, node_id=1, cluster=book(1), state_machine=Sleeper) as node:
@@ -153,6 +220,12 @@ async def test_three_nodes_share_a_registry(tmp_path: Path) -> None:
         assert [name for name in OF_NODE | OF_GROUP if f"# TYPE paxos_{name} " not in page] == [
             "commands_total",
             "command_seconds_total",
+            "command_failures_total",
+            "queries_total",
+            "query_seconds_total",
+            "query_failures_total",
+            "table_rows",
+            "table_bytes",
             "state_statistic",
         ]
 
