@@ -14,7 +14,7 @@
 
 This cluster has one node. ``paxos help tutorial`` goes on to three. For a name below, try ``help(paxos.Node)``::
 
-    your state           Replicated, command, query, Table, Index, Expiry, Context; for a new release: stored_as, retired,
+    your state           Replicated, command, query, around, Table, Index, Expiry, Context; for a new release: stored_as, retired,
                          backfill, filled
     a state of bytes     StateMachine, SnapshotWriter, SnapshotReader
     run a node           Node, Options, Access, Tuning, init
@@ -58,6 +58,7 @@ if TYPE_CHECKING:
     from paxos.node.bootstrap import init
     from paxos.node.release import __version__ as __version__
     from paxos.status import BackupInfo, GroupInfo, Leader, NodeStatus, UnusedData
+    from paxos.typed.around import around
     from paxos.typed.codec.stored_names import retired, stored_as
     from paxos.typed.commands import command, query
     from paxos.typed.replicated import Replicated
@@ -158,6 +159,7 @@ __all__ = [
     "UnusedData",
     "VersionRefused",
     "backfill",
+    "around",
     "command",
     "connect",
     "connect_sync",
@@ -185,6 +187,7 @@ _MODULES = {
     "config": ("Access", "Options", "Tuning"),
     "machine._calls": ("Query",),
     "machine.calls": ("Command", "Outcome"),
+    "typed.around": ("around",),
     "typed.commands": ("command", "query"),
     "machine.context": ("Context",),
     "typed.codec.stored_names": ("retired", "stored_as"),

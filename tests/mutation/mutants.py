@@ -12,6 +12,7 @@ from mutation.mutants_archive import ARCHIVE
 from mutation.mutants_background import BACKGROUND
 from mutation.mutants_campaign import CAMPAIGN
 from mutation.mutants_clients import CLIENTS
+from mutation.mutants_contexts import CONTEXTS
 from mutation.mutants_copies import COPIES
 from mutation.mutants_deployments import DEPLOYMENTS
 from mutation.mutants_dict import DICT
@@ -755,6 +756,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *STATE,
     *MARKS,
     *DISK,
+    *CONTEXTS,
     *COPIES,
     *SEEDS,
     *MOVES,
