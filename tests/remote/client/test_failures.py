@@ -25,6 +25,7 @@ COPY          next>     next>         next>         error>    error next>  waits
 LEFT          gone      gone          gone          gone      gone  gone>  waits  waits     gone   -
 READ          next>     next>         error         error>    error next>  next>  next>     lost>  -
 POLL          next>     next>         error         error>    error next>  next>  waits     lost>  -
+WATCH         next>     next>         next>         error>    error next>  next>  waits     lost>  -
 PINNED        error     error>        error         error     error lost>  waits  waits     lost>  -
 MIXED_BATCH   error     error>        error         error     error lost>  waits> waits     lost>  next>
 FIRST_ATTEMPT next>     next>         error         error>    error lost>  waits> waits     lost>  next>
