@@ -224,10 +224,14 @@ def _are_equal(machine: object, one: object, other: object) -> bool:
     return encode(one) == encode(other)
 
 
+@cached
+def _names_in_code(owner: type) -> dict[str, str]:
+    return {stored_name(owner, each): each for each in rules_of(owner).hints}
+
+
 def _part(machine: object, stored: str, *, to_change: bool = False) -> _Table | _Attribute:
     owner = type(machine)
-    name = next((each for each in rules_of(owner).hints if stored_name(owner, each) == stored), None)
-    if name is None:
+    if (name := _names_in_code(owner).get(stored)) is None:
         raise VersionRefused(f"{owner.__name__} has no {stored:.80} at this node. Deploy your release first")
     if to_change and (recipe := recipe_of(owner, name)):
         raise TypeError(

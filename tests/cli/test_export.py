@@ -17,8 +17,7 @@ from dropped_names import Retired, Retyped, Shop
 from nodes import DEADLINE, book
 from paxos.kv import KvStateMachine
 from paxos.offline.exports.export import Export
-from paxos.offline.exports.spooled_state import _entries
-from paxos.typed.tables._rows import Rows
+from paxos.typed.tables._rows import Rows, entries_in
 from process_cluster import wait_until
 
 
@@ -175,9 +174,9 @@ def test_the_pieces_of_a_checkpoint_may_be_cut_anywhere() -> None:
     for pair in pairs:
         rows.swap(*pair)
     pieces = [bytes([each]) for each in b"".join(rows.pieces())]
-    assert [each[1:] for each in _entries("t", pieces)] == pairs
+    assert [each[1:] for each in entries_in("t", pieces)] == pairs
     with pytest.raises(ValueError, match="ends early"):
-        list(_entries("t", pieces[:-1]))
+        list(entries_in("t", pieces[:-1]))
 
 
 def test_the_user_needs_the_right_to_make_backups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

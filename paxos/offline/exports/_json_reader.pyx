@@ -40,6 +40,7 @@ from paxos.typed.tables.names import ROOT, shapes_of
 from paxos.typed.tables.row_codec import BareCodec, class_id, stand_in_member
 from paxos.typed.tables.view import view_of
 
+cdef Py_ssize_t MOST_LEVELS = MOST_ROW_LEVELS
 cdef frozenset _JSON_TYPES = frozenset([ANY, "bool", "int", "float", "str"])
 cdef tuple _MISTAKES = (ValueError, TypeError, LookupError, ArithmeticError, MissingResource)
 
@@ -57,7 +58,7 @@ cdef class ReadPlan:
 cdef class JsonReader:
     cdef readonly object types
     cdef readonly set defaulted
-    cdef object _codec, _bare, _classes, _zone, _skip, _names, _exported, _known_member
+    cdef object _codec, _bare, _classes, _zone, _skip, _names, _exported, _known_member, _hint
     cdef dict _key_types, _shapes, _plans
     cdef list _path  # the steps to the part that is being read
     cdef bint _is_export
@@ -75,6 +76,7 @@ cdef class JsonReader:
             if is_table:
                 self._key_types[stored] = key_type(key_hint(hint))
         self.types = StoredTypes(view.names, view.codec.forms, self._key_types, header)
+        self._hint = self.types.hint
         for name in self.types.fields.keys() - {ROOT} if header is None else ():
             self.types.fields[name] = {part.name: part.type for part in view.names[name].parts.values()}
 
@@ -100,7 +102,7 @@ cdef class JsonReader:
 
     cdef _object(self, data, text):
         self._path = []
-        value = self._read(data, self.types.hint(text))
+        value = self._read(data, self._hint(text))
         return value if type(value) is int or type(value) is str else self._with_classes(value)
 
     cdef _with_classes(self, value):
@@ -108,9 +110,9 @@ cdef class JsonReader:
 
     cdef _part(self, step, data, text):
         self._path.append(step)
-        if len(self._path) > MOST_ROW_LEVELS:
-            raise ValueError(f"it has more than {MOST_ROW_LEVELS} levels")
-        value = self._read(data, self.types.hint(text))
+        if len(self._path) > MOST_LEVELS:
+            raise ValueError(f"it has more than {MOST_LEVELS} levels")
+        value = self._read(data, self._hint(text))
         self._path.pop()
         return value
 
@@ -127,6 +129,8 @@ cdef class JsonReader:
         if data is None or name in _JSON_TYPES:
             is_nested = isinstance(data, (list, dict))
             return self._from_entries(type(data).__name__, {VALUE: data}, NO_HINT) if is_nested else data
+        if not isinstance(data, dict) and self._plan_of(name).cls is None:
+            return self._single(name, data)
         has_fields = isinstance(data, dict) and name != "dict" and not ((form := self._bare.forms.get(name)) and form.base)
         return self._from_entries(name, dict(data) if has_fields else {VALUE: data}, hint)
 
@@ -134,7 +138,7 @@ cdef class JsonReader:
         """Builds a value of the class ``name`` from the entries of its tagged form, without the tag."""
         if STORED in entries:
             return stored_leaf(name, entries)
-        cdef ReadPlan plan = self._plans.get(name) or self._plans.setdefault(name, self._plan(name))
+        cdef ReadPlan plan = self._plan_of(name)
         if plan.cls is None:
             if len(entries) != 1 or VALUE not in entries:
                 raise ValueError(f"it is an object with other entries than a {name:.80} has")
@@ -148,8 +152,11 @@ cdef class JsonReader:
         self._set_fields(value, plan, entries)
         return value
 
-    cdef ReadPlan _plan(self, name):
-        cdef ReadPlan plan = ReadPlan()
+    cdef ReadPlan _plan_of(self, name):
+        cdef ReadPlan plan = self._plans.get(name)
+        if plan is not None:
+            return plan
+        plan = ReadPlan()
         plan.name, plan.types, plan.fields = name, self.types.fields.get(name, {}), {}
         if not (name in ("bool", "type") or has_text(name) or issubclass(self._class(name), enum.Enum)):
             plan.cls = self._bare.class_named(class_id(name))
@@ -157,7 +164,7 @@ cdef class JsonReader:
         is_known = name in self._exported and name in self._names
         own, exported = ({*self._names[name].parts}, {*self._exported[name]}) if is_known else (set(), set())
         plan.newer, plan.unknown = own - exported, exported - own
-        return plan
+        return self._plans.setdefault(name, plan)
 
     cdef _class(self, name):
         if name not in self._classes.by_name:
@@ -168,7 +175,7 @@ cdef class JsonReader:
         """Builds a leaf, a class or a member of an enum."""
         if type(data) is Number:
             data = data.text if name in ("float", "decimal.Decimal") else data.exact()
-        if name == type(data).__name__:
+        if name == ("str" if type(data) is str else type(data).__name__):
             return data
         if name == "type":
             self._class(_expect(data, str))
@@ -182,7 +189,7 @@ cdef class JsonReader:
         return self._known_member(name, data) if type(data) in (str, int) else self._member(name, data)
 
     cdef _with_zone(self, value):
-        if not isinstance(value, datetime) or value.tzinfo or self._zone == "none":
+        if self._zone == "none" or not isinstance(value, datetime) or value.tzinfo:
             return value
         if self._zone is None:  # after a wrong guess, an index would refuse each new row of the program
             raise ValueError(
@@ -242,7 +249,9 @@ cdef class JsonReader:
             yield self._part([key], item, hint.entry(key))
 
     cdef _set_fields(self, value, ReadPlan plan, dict entries):
-        fields_set, field_by_stored_name = entries.pop(FIELDS_GIVEN, None), {}
+        cdef tuple found
+        cdef dict field_by_stored_name = {}
+        fields_set = entries.pop(FIELDS_GIVEN, None)
         if plan.newer:
             private = entries[PRIVATE] if type(entries.get(PRIVATE)) is dict else ()  # no header lists these attributes
             self.defaulted.update([f"{plan.name}.{each}" for each in plan.newer if each not in entries and each not in private])

@@ -8,15 +8,15 @@ JSON if its annotation (the *hint*) implies its class. Otherwise it gets the *ta
 cimport cython
 from cpython.unicode cimport PyUnicode_AsUTF8AndSize
 from libc.math cimport isfinite
+from paxos.typed.codec._objects cimport access_of
 
 import enum
 import functools
 import json
 from collections import deque
 
-from paxos.offline.exports.leaf_texts import FITS_ITS_TEXT, is_leaf, leaf_json, text_writer
+from paxos.offline.exports.leaf_texts import SURE_TEXTS, is_leaf, leaf_json
 from paxos.offline.exports.stored_types import FIELDS_GIVEN, MAXLEN, NO_HINT, TYPE, VALUE, StoredTypes
-from paxos.typed.codec._objects import attributes
 from paxos.typed.codec.call_codec import MOST_ROW_LEVELS
 from paxos.typed.codec.class_codec import stands_for
 from paxos.typed.codec.classes import EXTRA, FIELDS_SET, PRIVATE, describe, type_name
@@ -30,14 +30,16 @@ from paxos.typed.tables.view import Recorded
 
 #: A row may grow by so many values. A few lists that hold each other twice would otherwise fill the memory.
 _MOST_COPIES = 1 << 22
+cdef int MOST_LEVELS = MOST_ROW_LEVELS
 
 
 @cython.internal
 cdef class WritePlan:
     """The decisions that hold for all values of one class under one annotation."""
 
-    cdef object name, hint, types, container, member, text_of, fits
-    cdef bint is_hinted, is_implied, is_in_json
+    cdef dict types
+    cdef object name, hint, container, member, sure_text
+    cdef bint is_leaf, is_hinted, is_implied, is_in_json
 
     def __init__(self, types, flags, cls, text):
         name, self.hint = "type" if issubclass(cls, type) else stands_for(cls) or type_name(cls), types.hint(text)
@@ -46,7 +48,7 @@ cdef class WritePlan:
             if (name := name.removesuffix(f".{self.member}")) in flags:
                 self.member = bits if _is_json(bits := int(self.member, 16)) else str(bits)
         elif cls is bool or is_leaf(cls):
-            self.text_of, self.fits = text_writer(cls), FITS_ITS_TEXT.get(cls)
+            self.is_leaf, self.sure_text = True, SURE_TEXTS.get(cls)
         elif not issubclass(cls, type):
             self.container, self.types = describe(cls).container, types.fields.get(name, {})
         self.name, self.is_hinted, self.is_implied = name, self.hint.name == name, self.hint.name in (name, ANY)
@@ -84,14 +86,16 @@ cdef class JsonWriter:
 
     cdef _data(self, value, text, int level):
         self._values_left -= 1
-        if level > MOST_ROW_LEVELS or self._values_left == 0:
-            raise ValueError(f"it contains itself, has more than {MOST_ROW_LEVELS} levels, or repeats its parts too often")
+        if level > MOST_LEVELS or self._values_left == 0:
+            raise ValueError(f"it contains itself, has more than {MOST_LEVELS} levels, or repeats its parts too often")
         if value is None:
             return None
         cdef WritePlan plan = self._plan(type(value), text)
         if _is_json(value):
             is_plain = plan.is_implied or (type(value) is int and plan.hint.name == "float")
             return value if is_plain else {TYPE: plan.name, VALUE: value}
+        if (data := plan.member if plan.sure_text is None else plan.sure_text(value)) is not None:
+            return data if plan.is_hinted else {TYPE: plan.name, VALUE: data}
         cdef dict entries = self._entries(value, plan, level + 1)
         if plan.is_hinted and VALUE not in entries:
             return entries
@@ -106,13 +110,13 @@ cdef class JsonWriter:
         cdef str field
         if isinstance(value, type):
             return {VALUE: stands_for(value) or type_name(value)}
-        if plan.member is not None:
-            return {VALUE: plan.member}
-        if plan.text_of is not None:
-            return {VALUE: plan.text_of(value)} if plan.fits and plan.fits(value) else leaf_json(plan.name, value)
+        if plan.is_leaf:
+            return leaf_json(plan.name, value)
         hint = plan.hint if plan.is_hinted else NO_HINT
         cdef dict entries = {} if plan.container is None else self._content(value, plan.container, hint, level)
-        for field, each in attributes(value).items():
+        cdef list values = []
+        for at, field in enumerate(access_of(value).gather(value, values)):
+            each = values[at]
             if field.startswith("$"):
                 raise ValueError(f"the name of its attribute {field!r} begins with $")
             if field == FIELDS_SET:

@@ -26,7 +26,7 @@ type _Reading = Callable[[str], str | None]
 
 def _number(point: str, other: str) -> _Reading:
     marks = f"{other} '\u2019\xa0\u202f"  # between thousands
-    form = re.compile(rf"[-+]?(\d*|[1-9]\d?\d?([{marks}])\d{{3}}(\2\d{{3}})*)([{point}]\d*)?([eE][-+]?\d+)?")
+    form = re.compile(rf"[-+]?(?:\d*|[1-9]\d?\d?([{marks}])\d{{3}}(?:\1\d{{3}})*)(?:[{point}]\d*|)(?:[eE][-+]?\d+|)")
     table = str.maketrans(point, ".", marks)
     return lambda cell: cell.translate(table) if form.fullmatch(cell) else None
 

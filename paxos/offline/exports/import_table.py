@@ -57,7 +57,7 @@ class ImportTable:
         self.machine, self.owner, self.name, self.title = machine, owner, name, title(machine, name)
         self.is_attribute = name not in describe(owner).tables
         self.count, self.is_assigned = 0, False
-        self._stored, self._reader, self._spool = stored_name(owner, name), reader, spool
+        self._stored, self._reader, self._spool = stored_name(owner, name), reader, spool.cursor()
         self._codec = view_of(owner, b"").codec
         self._key_type = None if self.is_attribute else key_type(key_hint(rules_of(owner).hints[name]))
         self._indexes = [Entries(each, Rows()) for each in indexes_of(owner) if each.table == name]
@@ -146,9 +146,9 @@ class ImportTable:
             raise ValueError(f"{spec.title} cannot sort by {listed(spec.fields)}: {error}") from None
         if head is None:
             return
-        for name, value in zip(spec.fields, values, strict=True):
+        for at, value in enumerate(values):
             if isinstance(value, datetime):
-                has_zone = value.tzinfo is not None
+                name, has_zone = spec.fields[at], value.tzinfo is not None
                 if self._has_zone.setdefault(name, has_zone) != has_zone:
                     raise ValueError(f"{spec.title} sorts by {name}. Give it a time zone in all rows, or in none")
         if spec.unique and (other := self._claim(title(self.machine, spec.name), head, place)):
@@ -156,7 +156,8 @@ class ImportTable:
 
     def _claim(self, name: str, key: bytes, place: str, value: bytes = b"") -> str:
         """Stores a key of a table or an index. If it is taken, returns the place of the earlier row."""
-        if self._spool.execute("insert or ignore into rows values (?, ?, ?, ?)", (name, key, place, value)).rowcount:
+        row = name, bytearray(key), place, bytearray(value)  # for bytes, sqlite3 would look for an adapter
+        if self._spool.execute("insert or ignore into rows values (?, ?, ?, ?)", row).rowcount:
             return ""
         return str(self._spool.execute("select place from rows where name = ? and key = ?", (name, key)).fetchone()[0])
 

@@ -32,22 +32,36 @@ _PARSERS: Final[dict[str, Callable[[str], object]]] = {
     **{type_name(cls): cls.fromisoformat for cls in (date, time, datetime)},
     "datetime.timedelta": lambda text: msgspec.convert(text, timedelta),
     "fractions.Fraction": lambda text: Fraction(*map(int, text.split("/"))),  # Fraction("1e999999999") would never end
+    "uuid.UUID": lambda text: msgspec.convert(_id_digits(text), UUID),  # faster and stricter than UUID(text)
     "zoneinfo.ZoneInfo": lambda text: _decoded("ZoneInfo", text),
     "bytes": lambda text: base64.b64decode(text, validate=True),
     "int": int,
     "float": float,
     "str": str,
 }
-_DAY: Final = r"\d{4}-?(\d\d-?\d\d|W\d\d-?\d)"
-_CLOCK: Final = r"\d\d(:?\d\d(:?\d\d([.,]\d{1,6}0*)?)?)?( ?(Z|[+-]\d\d(:?[0-5]\d){0,2}))?"
-_DATE, _TIME, _DATETIME = map(re.compile, (_DAY, f"T?{_CLOCK}", f"{_DAY}([Tt ]{_CLOCK})?"))
+# An optional part is `(?:...|)`, which takes half the time of `(...)?`.
+_DAY: Final = r"\d{4}-?+(?:\d\d-?+\d\d|W\d\d-?+\d)"
+_CLOCK: Final = r"\d\d(?::?+\d\d(?::?+\d\d(?:[.,]\d{1,6}+0*+|)|)|)(?: ?+(?:Z|[+-]\d\d(?::?+[0-5]\d(?::?+[0-5]\d|)|))|)"
+_DATE, _TIME, _DATETIME = map(re.compile, (_DAY, f"T?{_CLOCK}", f"{_DAY}(?:[Tt ]{_CLOCK}|)"))
 _UNIT_SECONDS: Final = {"D": 86400, "H": 3600, "M": 60, "S": 1}
-#: Each says whether a value surely comes back from its text. So an export need not try that.
-FITS_ITS_TEXT: Final[dict[type, Callable[[Any], bool]]] = {
-    **dict.fromkeys((bytes, date), lambda _: True),
-    Decimal: lambda value: len(str(value)) <= _LONGEST_TEXT_CHARS,
-    UUID: lambda value: value.is_safe is SafeUUID.unknown,
-    datetime: lambda value: not value.fold and (value.tzinfo is None or value.tzinfo is UTC),
+
+
+def _id_digits(text: str) -> str:
+    return text.strip("{}").removeprefix("urn:").removeprefix("uuid:").strip("{}").replace("-", "")
+
+
+def _moment_text(value: datetime) -> str | None:
+    if value.fold or not (value.tzinfo is None or value.tzinfo is UTC):
+        return None
+    return f"{msgspec.to_builtins(value)[:19]}.{value.microsecond:06}{'+00:00' if value.tzinfo else ''}"
+
+
+#: Each quickly returns the text of a value that surely comes back from it, or else None. :func:`leaf_json` would try that.
+SURE_TEXTS: Final[dict[type, Callable[[Any], str | None]]] = {
+    **dict.fromkeys((bytes, date), msgspec.to_builtins),
+    Decimal: lambda value: text if len(text := str(value)) <= _LONGEST_TEXT_CHARS else None,
+    UUID: lambda value: msgspec.to_builtins(value) if value.is_safe is SafeUUID.unknown else None,
+    datetime: _moment_text,
 }
 
 
@@ -57,13 +71,11 @@ def has_text(name: str) -> bool:
     return name in _PARSERS or (name.startswith(("pydantic.", "pydantic_core.")) and name.endswith(("Url", "Dsn")))
 
 
-def text_writer(cls: type) -> Callable[[Any], str]:
-    if issubclass(cls, datetime):  # pandas takes the format from the first row, and silently makes NaT of others
-        return lambda value: value.isoformat("T", "microseconds")
-    return msgspec.to_builtins if issubclass(cls, bytes | timedelta | UUID) else _text
-
-
 def _text(value: object) -> str:
+    if isinstance(value, datetime):  # pandas takes the format from the first row, and silently makes NaT of others
+        return value.isoformat("T", "microseconds")
+    if isinstance(value, bytes | timedelta | UUID):
+        return str(msgspec.to_builtins(value))
     try:
         return str(value).encode(errors="replace").decode()
     except ValueError:  # Python limits the digits of a number
@@ -89,7 +101,6 @@ _IS_EXACT: Final[dict[str, Callable[[str, Any], object]]] = {
     "datetime.datetime": lambda text, _: _DATETIME.fullmatch(text),
     "datetime.timedelta": _has_all_digits,
     "bytes": lambda text, value: msgspec.to_builtins(value) == text,
-    "uuid.UUID": lambda text, value: value.hex in text.lower().replace("-", ""),
     # Only Python reads "2026_01" as a number.
     **dict.fromkeys(("int", "decimal.Decimal", "fractions.Fraction"), lambda text, _: "_" not in text),
     **dict.fromkeys(("float", "complex"), lambda text, x: "inf" in text.lower() if cmath.isinf(x) else "_" not in text),
@@ -119,7 +130,7 @@ def parse_leaf(name: str, text: str) -> Any:
 
 def leaf_json(name: str, value: object) -> dict[str, Any]:
     """Returns the entries that describe a value of the class ``name``."""
-    text, stored = text_writer(type(value))(value), _CODEC.encode_row(value)
+    text, stored = _text(value), _CODEC.encode_row(value)
     with contextlib.suppress(ValueError):
         if _CODEC.encode_row(parse_leaf(name, text)) == stored:
             return {VALUE: text}

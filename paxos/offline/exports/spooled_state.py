@@ -5,12 +5,13 @@ The attributes and the *layout* (the schema, with its tables and indexes) stay i
 """
 
 import tempfile
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 
 from paxos.offline.exports.growing_file import GrowingFile
 from paxos.typed.state_without_class import StateWithoutClass
 from paxos.typed.tables._journal import ATTRIBUTES
+from paxos.typed.tables._rows import entries_in
 from paxos.typed.tables.applied_state import read_changes
 from paxos.typed.tables.stored import INDEX_MARK, read_head
 
@@ -37,7 +38,7 @@ class SpooledState(StateWithoutClass):
         for table, section, _ in state.all_rows():
             pieces = self._pieces(more)
             if INDEX_MARK not in section:
-                self._spool.executemany("insert into rows values (?, ?, ?)", _entries(table, pieces))
+                self._spool.executemany("insert into rows values (?, ?, ?)", entries_in(table, pieces))
             for _ in pieces:
                 pass
         self._hold(state)
@@ -65,29 +66,3 @@ class SpooledState(StateWithoutClass):
                 self._spool.execute("delete from rows where name = ? and key = ?", [table, key])
             elif kind == "clear":
                 self._spool.execute("delete from rows where name = ?", [table])
-
-
-def _entries(table: str, pieces: Iterable[bytes]) -> Iterator[tuple[str, bytearray, bytearray]]:
-    """Yields each key and row in the bytes of ``Rows.pieces``, which may be cut anywhere."""
-    waiting = bytearray()
-    for piece in pieces:
-        waiting += piece
-        while True:
-            key_size, at = _length(waiting, 0)
-            row_size, at = _length(waiting, at)
-            if (end := at + key_size + row_size) > len(waiting):
-                break
-            yield table, waiting[at : at + key_size], waiting[at + key_size : end]
-            del waiting[:end]
-    if waiting:
-        raise ValueError(f"the last row of the table {table} ends early")
-
-
-def _length(data: bytearray, start: int) -> tuple[int, int]:
-    """Returns a length and the offset after it. That offset is beyond the data if the length is not complete."""
-    length = 0
-    for at, byte in enumerate(data[start : start + 6]):
-        length |= (byte & 0x7F) << 7 * at
-        if byte < 0x80:
-            return length, start + at + 1
-    return 0, len(data) + 1

@@ -6,6 +6,9 @@ from typing_extensions import disjoint_base
 from paxos.group.tasks._forks import ProcessBound
 from paxos.typed.tables._tracker import Tracker
 
+def entries_in(label: str, pieces: Iterable[bytes]) -> Iterator[tuple[str, bytearray, bytearray]]:
+    """Yields ``label`` with each key and row in the bytes of :meth:`Rows.pieces`, which may be cut anywhere."""
+
 @final
 class Pin(ProcessBound):
     """Says whether this process may read the trees in an arena. Only compiled code uses it."""

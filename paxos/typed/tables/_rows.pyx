@@ -105,6 +105,20 @@ cdef inline uint64_t _checksum(const uint8_t *start, const uint8_t *end) noexcep
     return checksum_of_bytes(start, <size_t>(end - start)) if start < end else 0
 
 
+def entries_in(label, pieces):
+    cdef bytearray waiting = bytearray()
+    cdef const uint8_t *start
+    cdef Entry entry
+    for piece in pieces:
+        waiting += piece
+        entry.end = start = waiting
+        while _parse(&entry, entry.end, start + len(waiting)):
+            yield label, waiting[entry.key - start:entry.row - start], waiting[entry.row - start:entry.end - start]
+        del waiting[:entry.end - start]
+    if waiting:
+        raise ValueError(f"the last row of {label} ends early")
+
+
 # ---- blocks and nodes ----
 
 cdef inline const uint8_t *_first(const Piece *block) noexcept:

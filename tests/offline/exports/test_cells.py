@@ -159,6 +159,8 @@ def texts(dice: Random) -> Iterator[Cell]:
     yield Cell(Any, data, data, ("db",))
     yield Cell(str, data, REFUSED, ("db",))
     yield Cell(UUID, data.hex().upper(), UUID(bytes=data))
+    yield Cell(UUID, UUID(bytes=data).urn, UUID(bytes=data))
+    yield Cell(UUID, f"{{{UUID(bytes=data)}}}", UUID(bytes=data))
     yield Cell(UUID, f"0x{data[1:].hex()}", REFUSED)
     yield Cell(IPv4Address, ".".join(map(str, data[:4])), IPv4Address(data[:4]))
     yield Cell(IPv4Network, "10.0.0.1/8", REFUSED)
