@@ -80,7 +80,7 @@ class Expiry[V = Any](Index[V]):
     ...     holds: paxos.Table[str, Hold]
     ...     hold_ends = paxos.Expiry("holds", "until")
 
-    It is also an :class:`Index` over that field. See ``paxos help typed-classes``.
+    It is also an :class:`Index` over that field.
 
     :param field: a number with a value of ``self.paxos.steady``, or a ``datetime`` with a zone. None means never.
     :param then: the name of a method that gets the key and the row, which is then not deleted. The leader runs it like a command.
