@@ -19,7 +19,7 @@ from harness import slow_work
 from harness.load import percentile
 from harness.nodes import NODES, Member, Nodes
 from harness.report import Report
-from harness.slow_work import PATIENT_SECONDS, RESULT, Backlog, Call, Slow, SlowBytes
+from harness.slow_work import PATIENT_SECONDS, RESULT, Backlog, Call, Sessions, Slow, SlowBytes
 
 pytestmark = pytest.mark.long
 
@@ -259,6 +259,21 @@ def test_other_tenant(report: Report, start: Start, seconds: float, timeout: flo
         **{f"flood: {outcome}": count for outcome, count in flood.items()},
     }
     report.times("other tenant", [percentile(latencies, 0.99)], figures | cluster.costs(written + flood[RESULT]))
+
+
+@pytest.mark.parametrize("rows", [100_000, 1_000_000], ids=["100k", "million"])
+def test_expiring_rows(report: Report, start: Start, rows: int, tiny: bool) -> None:
+    """All rows are due at once, while a follower makes one write at a time. The reported time is the p99 of these writes."""
+    rows = 100 if tiny else rows
+    found = start(Sessions).callers("follower")[0].call(slow_work.order_while_rows_expire, rows=rows)
+    latencies = found["latencies"]
+    figures = {
+        "rows/s": rows / found["seconds"],
+        "writes": len(latencies),
+        "p50 ms": 1000 * percentile(latencies, 0.5),
+        "longest ms": 1000 * latencies[-1],
+    }
+    report.times("expiring rows", [percentile(latencies, 0.99)], figures)
 
 
 def test_timer_backlog(report: Report, start: Start, seconds: float) -> None:

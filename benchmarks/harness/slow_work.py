@@ -16,6 +16,7 @@ TICK_SECONDS = 0.002  # between two bursts of offered calls
 PATIENT_SECONDS = 60.0  # the timeout of a call that is not part of an overload
 PAGE_SECONDS = 0.01  # of one run of the timer
 QUERIES_PER_CALL = 100  # of `read_many`
+ROWS_PER_CALL = 10_000
 RESULT = "result"
 
 
@@ -56,6 +57,25 @@ class Backlog(paxos.Replicated):
     def wake(self) -> None:
         time.sleep(PAGE_SECONDS)
         self.pages += 1
+
+
+class Session(NamedTuple):
+    until: float
+
+
+class Sessions(paxos.Replicated):
+    sessions: paxos.Table[int, Session]
+    session_ends = paxos.Expiry("sessions", "until")
+    orders: int = 0
+
+    @paxos.command
+    def log_in(self, first: int, count: int, until: float) -> None:
+        self.sessions.update(dict.fromkeys(range(first, first + count), Session(until)))
+
+    @paxos.command
+    def order(self) -> int:
+        self.orders += 1
+        return len(self.sessions)
 
 
 class Call(NamedTuple):
@@ -146,6 +166,26 @@ async def offer_with_lock(node: paxos.Node, lease: float, **load: Any) -> tuple[
             return await asyncio.shield(offering), False
     except LockLost:
         return await offering, True
+
+
+async def order_while_rows_expire(node: paxos.Node, rows: int) -> dict[str, Any]:
+    """Stores rows with one deadline, and makes one write at a time from then on, until they are gone."""
+
+    async def store(until: float) -> None:
+        for first in range(0, rows, ROWS_PER_CALL):
+            await node.execute(Sessions.log_in(first, min(ROWS_PER_CALL, rows - first), until), timeout=PATIENT_SECONDS)
+
+    began = time.time()
+    await store(math.inf)  # shows how long it takes to give all rows their deadline
+    await store(until := time.time() + 2 * (time.time() - began))
+    await asyncio.sleep(until - time.time())
+    latencies, left = [], rows
+    while left:
+        began = time.monotonic()
+        left = await node.execute(Sessions.order(), timeout=PATIENT_SECONDS)
+        latencies.append(time.monotonic() - began)
+        await asyncio.sleep(TICK_SECONDS)
+    return {"latencies": sorted(latencies), "seconds": time.time() - until}
 
 
 async def order(node: paxos.Node, addresses: list[str], seconds: float) -> dict[str, Any]:

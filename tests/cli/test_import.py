@@ -546,6 +546,27 @@ class Seats(Guests):
             self.reserved.pop(seat, None)
 
 
+@dataclass
+class Deadline:
+    until: float
+
+
+class ExpiringSeats(Guests):
+    deadlines: paxos.Table[int, Deadline]
+    ends = paxos.Expiry("deadlines", "until", then="free")
+
+    def free(self, seat: int, _: Deadline) -> None:
+        del self.deadlines[seat], self.reserved[seat]
+
+
+def test_the_method_of_an_expiry_counts_as_a_timer(tmp_path: Path) -> None:
+    with opened(tmp_path / "node", ExpiringSeats) as node:
+        tables = node.tables(ExpiringSeats)
+        tables.change(tables.to_insert("reserved", 1, None))
+        printed(0, "export", "a.jsonl", "--at", "unix:node.sock")
+        assert "ExpiringSeats has a timer" in complaint(1, "import", "a.jsonl", *into("ExpiringSeats"))
+
+
 def test_a_timer_gets_the_tables_in_an_order_that_the_operator_has_chosen(tmp_path: Path) -> None:
     with opened(tmp_path / "node", Seats, kinds={"guests": Guests}) as node:
         tables = node.tables(Seats)

@@ -13,7 +13,7 @@ from datetime import UTC, datetime
 from decimal import Decimal
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any
+from typing import Any, ClassVar
 
 import pytest
 
@@ -23,6 +23,7 @@ from compatibility import shop as shops
 from paxos.kv import KvStateMachine
 from paxos.kv import values as kv
 from paxos.recipes import Counter, Dict, Lock, Queue
+from process_cluster import wait_until
 
 DEADLINE = 30.0
 YEAR = 365 * 86400.0
@@ -68,12 +69,42 @@ class Bank(paxos.Replicated):
         return [*self.payments.values()], dict(self.balances), sorted(self.names)
 
 
+@dataclass
+class Hold:
+    until: datetime | None
+    ends: int = 0
+
+
+class Holds(paxos.Replicated):
+    """Since format 8."""
+
+    holds: paxos.Table[int, Hold]
+    hold_ends = paxos.Expiry("holds", "until", then="release")
+    #: These rows cannot end while the files are recorded, so the log and a checkpoint have a row that is set aside.
+    broken: ClassVar[set[int]] = set()
+
+    @paxos.command
+    def hold(self, untils: list[datetime]) -> None:
+        self.holds.update(enumerate(map(Hold, untils)))
+
+    def release(self, key: int, hold: Hold) -> None:
+        hold.ends += 1
+        if key in self.broken:
+            raise KeyError(key)
+
+    @paxos.query
+    def ends(self) -> list[int]:
+        return [hold.ends for hold in self.holds.values()]
+
+
 KINDS = {
     "bank": Bank, "counter": Counter, "dict": Dict, "kv": KvStateMachine, "lock": Lock, "queue": Queue,
     "sql": paxos.sql.Database,
 }  # fmt: skip
 #: Each of these groups has the kind of its name.
 GROUPS = *KINDS, "shop"
+#: The same for the groups that only newer files have. ``noted["later groups"]`` lists those.
+LATER_KINDS = {"holds": Holds}
 #: The group whose voters begin to share a lease in each round.
 SHARING = {1: "counter", 2: "dict"}
 
@@ -86,8 +117,8 @@ def running(
     with TemporaryDirectory() as folder:  # the path of a socket must be short
         serve = f"unix:{folder}/s"
         with paxos.SyncNode.open(
-            directory, node_id=node_id, cluster=cluster, state_machine=Bank, kinds=KINDS | {"shop": shop}, serve=serve,
-            archive=archive, **OPTIONS,
+            directory, node_id=node_id, cluster=cluster, state_machine=Bank, kinds=KINDS | LATER_KINDS | {"shop": shop},
+            serve=serve, archive=archive, **OPTIONS,
         ) as node:  # fmt: skip
             try:
                 yield node, serve
@@ -141,7 +172,20 @@ def fill(node: paxos.SyncNode, serve: str, shop: Any) -> dict[str, Any]:
             if number == ROUNDS[0]:
                 for group in (node, *groups.values()):
                     group.admin.checkpoint()
-    return noted
+    _fill_holds(node.create_group("holds", kind="holds"))
+    return noted | {"later groups": [*LATER_KINDS]}
+
+
+def _fill_holds(group: paxos.SyncGroup) -> None:
+    Holds.broken.add(0)
+    group.execute(Holds.hold([DAY, DAY, DAY.replace(year=2204)]))
+    wait_until(lambda: group.read(Holds.ends()) == [0, 1, 0], "the end of a hold")
+    group.admin.checkpoint()
+    Holds.broken.clear()
+
+
+def groups_in(noted: dict[str, Any]) -> list[str]:
+    return [*GROUPS, *noted.get("later groups", ())]
 
 
 def check(node: paxos.SyncNode, serve: str, shop: Any, noted: dict[str, Any], *, restored: bool = False) -> None:
@@ -149,11 +193,15 @@ def check(node: paxos.SyncNode, serve: str, shop: Any, noted: dict[str, Any], *,
     node.wait_ready(DEADLINE)
     for name, bank in banks(node).items():
         _check_bank(bank, name, noted["cursors"][name], restored)
-    assert {group.name: group.kind for group in node.groups() if group.name} == {kind: kind for kind in GROUPS}
+    assert {group.name: group.kind for group in node.groups() if group.name} == {
+        kind: kind for kind in groups_in(noted)
+    }
 
     def read(kind: str, query: object) -> Any:
         return node.group(kind).read(query, timeout=DEADLINE)
 
+    if "holds" in groups_in(noted):
+        wait_until(lambda: read("holds", Holds.ends()) == [1, 1, 0], "the end of the hold that was set aside")
     assert read("counter", Counter.total("visits")) == sum(ROUNDS)
     assert Dict.on(node.group("dict"), timeout=DEADLINE).items() == [(f"key {n}", {"list": [n, None]}) for n in ROUNDS]
     for name in noted.get("shared leases", ()):

@@ -13,7 +13,7 @@ import pytest
 
 from commands import printed
 from compatibility import shop as shops
-from compatibility.service import DEADLINE, GROUPS, ROUNDS, check, running
+from compatibility.service import DEADLINE, ROUNDS, check, groups_in, running
 from compatibility.versions import ROLLING, content, spoken, unpack
 from paxos.offline import Recovery, make_cluster, restore, verify, verify_backup
 from paxos.recipes import Counter
@@ -54,12 +54,12 @@ def test_this_build_shares_a_version_of_each_protocol_with_the_release(noted: di
         assert oldest <= theirs <= newest or (protocol, theirs, newest) == ("clients", 15, 16), protocol
 
 
-def test_the_directory_is_verified(directory: Path) -> None:
+def test_the_directory_is_verified(directory: Path, noted: dict[str, Any]) -> None:
     before = content(directory)
     report = verify(directory)
     assert content(directory) == before
     assert report.findings == []
-    assert report.all_checkpoints == len(GROUPS) + 1
+    assert report.all_checkpoints == len(groups_in(noted)) + 1
 
 
 @pytest.mark.parametrize(("store", "shop"), [("kept", "FIRST"), ("deleted", "SECOND")], indirect=["shop"])
@@ -82,7 +82,7 @@ def test_a_new_node_joins_the_directory(directory: Path, shop: Any, noted: dict[
         old.admin.add(2, cluster[2], timeout=DEADLINE)
         with running(directory.with_name("2"), 2, cluster, shop) as (new, serve):
             next(members for members in old.admin.memberships() if 2 in members.voters)
-            for kind in GROUPS:
+            for kind in groups_in(noted):
                 new.admin.set_voters(kind, [1, 2], timeout=DEADLINE)
             check(new, serve, shop, noted)
 
@@ -96,7 +96,7 @@ def test_the_directory_is_recovered(directory: Path, shop: Any, noted: dict[str,
 
 def test_the_backup_is_verified_and_restored(recorded: Path, shop: Any, noted: dict[str, Any], tmp_path: Path) -> None:
     info = verify_backup(recorded / "backup.paxos")
-    assert (set(info.instances), info.missing) == ({"", *GROUPS}, {})
+    assert (set(info.instances), info.missing) == ({"", *groups_in(noted)}, {})
     restore(recorded / "backup.paxos", to=tmp_path / "new", nodes=[7], copy=False)
     with running(tmp_path / "new" / "7", 7, {7: address()}, shop) as (node, serve):
         check(node, serve, shop, noted, restored=True)

@@ -9,10 +9,10 @@ import enum
 from dataclasses import dataclass
 from typing import Any, Final
 
-from paxos import Index, Table, command, query, retired, stored_as
+from paxos import Expiry, Index, Table, command, query, retired, stored_as
 from paxos.recipes import Outbox
 from paxos.testing.cluster import Violation
-from simulation.ledgers import AnyLedger, AnyNewLedger, Entry, expect, releases
+from simulation.ledgers import AnyLedger, AnyNewLedger, Entry, Stumble, expect, releases
 
 __all__ = ["ADDED_NAMES", "RETIRED_NAMES", "WITH_TABLES", "AnyTableLedger", "account_of"]
 
@@ -21,6 +21,8 @@ ACCOUNTS: Final = 5
 ERA_ENTRIES: Final = 10
 #: So many entries are in the index. Each further one deletes a row.
 RECENT_ENTRIES: Final = 3
+#: Each entry makes a hold of so many seconds. Every fourth hold cannot end for as long again (rule 103).
+HOLD_SECONDS: Final = 1.5
 #: The stored names that release 2 retires, and those that release 3 adds.
 RETIRED_NAMES: Final = ["Account.early", "early_count", "early_places"]
 ADDED_NAMES: Final = ["Account.points", "points"]
@@ -52,6 +54,12 @@ class Label:
     code: int
 
 
+@dataclass
+class Hold:
+    until: float | None
+    ends: tuple[float, ...] = ()
+
+
 class AnyTableLedger(AnyLedger):
     """The parts that no release changes."""
 
@@ -60,6 +68,7 @@ class AnyTableLedger(AnyLedger):
     labels: Table[int, Label]
     narrowed: Table[int, int | None]
     widened: Table[int, int]
+    holds: Table[int, Hold]  # they end only while a later release leads
     refuses: int = 0  # the release that the rows do not fit
 
     def __init__(self) -> None:
@@ -71,6 +80,7 @@ class AnyTableLedger(AnyLedger):
             raise Violation(f"a ledger has the release {self.RELEASE} as its leader, although the rows do not fit")
         entry = super().note(request, payload)
         self.recent[request, entry.place] = None
+        self.holds[entry.place] = Hold(entry.steady + HOLD_SECONDS)
         if old := self.listed.get(entry.place - RECENT_ENTRIES):
             del self.recent[old.request, old.place]
         return entry
@@ -78,6 +88,9 @@ class AnyTableLedger(AnyLedger):
     def entries(self) -> list[Entry]:
         entries = super().entries()
         expect("index", sorted(self.recent), sorted((each.request, each.place) for each in entries[-RECENT_ENTRIES:]))
+        for entry, hold in zip(entries, self.holds.values(), strict=True):
+            on_time = [end >= entry.steady + HOLD_SECONDS for end in hold.ends]
+            expect("hold", (hold.until, on_time), (None, [True]) if on_time else (entry.steady + HOLD_SECONDS, []))
         return entries
 
     @command
@@ -183,7 +196,7 @@ class Book:
 @stored_as(total="count", books="accounts")
 @retired("early_count", "early_places")
 class RenamedLedger(AnyTableLedger, AnyNewLedger, Outbox[Entry]):
-    """Renames and retires names, changes defaults and types, and adds an index and the outbox."""
+    """Renames and retires names, changes defaults and types, and adds an index, an Expiry and the outbox."""
 
     RELEASE = 2
     begun_by: int = _schema_of(2)
@@ -192,6 +205,12 @@ class RenamedLedger(AnyTableLedger, AnyNewLedger, Outbox[Entry]):
     narrowed: Table[int, int]  # type: ignore[assignment]
     widened: Table[int, int | None]  # type: ignore[assignment]
     by_request = Index[Entry]("listed", "request", "place", unique=True)
+    hold_ends = Expiry("holds", "until", then="end_hold")
+
+    def end_hold(self, place: int, hold: Hold) -> None:
+        hold.ends += (self.paxos.steady,)
+        if place % 4 == 0 and self.paxos.steady < self.listed[place].steady + 2 * HOLD_SECONDS:
+            raise Stumble(None, None)
 
     def book(self, number: int) -> Any:
         return self.books.setdefault(number, Book(Column(number % 2), []))

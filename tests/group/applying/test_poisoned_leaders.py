@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any, override
+from typing import Any, NamedTuple, override
 from unittest.mock import Mock
 
 import pytest
@@ -50,6 +50,24 @@ class Fixed(Timed):
     @override
     def wake(self) -> None:
         self.count, self.due = self.count + 50, None
+
+
+class Hold(NamedTuple):
+    until: float | None
+    place: str
+
+
+class Expiring(Timed):
+    holds: paxos.Table[int, Hold]
+    hold_ends = paxos.Expiry("holds", "until", then="release")
+
+    @paxos.command
+    def hold(self, places: list[str]) -> None:
+        self.holds.update({key: Hold(self.paxos.steady + 5, place) for key, place in enumerate(places)})
+
+    def release(self, key: int, hold: Hold) -> None:
+        meet(hold.place)
+        self.count += 10
 
 
 class Supervised(Failing):
@@ -171,6 +189,25 @@ def test_a_poison_timer_pauses_until_it_is_resumed(place: str, name: str) -> Non
         await sim.sleep(10)
         meet.assert_any_call("wake")
         assert await sim.count_after_a_while() == 104
+        assert not await sim.problems()
+
+    sim.play(story)
+
+
+def test_poison_rows_are_set_aside_and_the_others_end() -> None:
+    """Rule 103."""
+    sim = Supervised()
+
+    async def story() -> None:
+        await sim.install_all(Expiring)
+        await sim[4].execute(Expiring.hold(["good", "bad", "bad", "good"]))
+        sim.poison = "bad"
+        assert await sim.count_after_a_while() == 22
+        assert 4 <= len(sim.deaths) <= 12
+        assert "Expiring.holds[1], Expiring.holds[2]" in await sim.problems()
+        sim.poison = "nowhere"
+        await sim[2].admin.resume()
+        assert await sim.count_after_a_while() == 43
         assert not await sim.problems()
 
     sim.play(story)

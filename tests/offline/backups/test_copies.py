@@ -2,7 +2,7 @@
 
 import asyncio
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import pytest
 
@@ -18,8 +18,14 @@ from paxos.sql import Database
 from paxos.sql.protocol import Holder, Take
 
 
+class Note(NamedTuple):
+    until: float
+
+
 class Office(Outbox[str], Lock):
     rings_at: float | None = None
+    notes: paxos.Table[int, Note]
+    note_ends = paxos.Expiry("notes", "until")
 
     @paxos.command
     def send(self, mail: str) -> None:
@@ -27,11 +33,11 @@ class Office(Outbox[str], Lock):
 
     @paxos.command
     def set_alarm(self) -> None:
-        self.rings_at = self.paxos.steady
+        self.rings_at, self.notes[0] = self.paxos.steady, Note(0.0)
 
     @paxos.query
     def has_rung(self) -> bool:
-        return self.rings_at is None
+        return self.rings_at is None or not self.notes
 
     def wake_at(self) -> float | None:
         return self.rings_at

@@ -257,6 +257,14 @@ def test_a_bad_row_is_set_aside_until_it_is_corrected(how: str, remedy: str) -> 
     assert ["Shop.holds[7]" in text for text in play(main)] == [True]
 
 
+def test_a_row_behind_a_bad_one_ends_on_time() -> None:
+    async def main(sim: SimCluster) -> None:
+        await sim.node(1).execute_many([Shop.hold([1], 1, "raises"), Shop.hold([2], 20)])
+        assert await waiting_after(sim, 20.5) == [1]
+
+    assert len(play(main)) == 1
+
+
 def test_many_bad_rows_stop_no_other_and_keep_the_write_sets_small() -> None:
     async def main(sim: SimCluster) -> None:
         await sim.node(1).execute_many([Shop.hold([*range(300)], 1, "raises"), Shop.hold([1000], 2)])
