@@ -20,6 +20,7 @@ from mutation.mutants_disk import DISK
 from mutation.mutants_drops import DROPS
 from mutation.mutants_eligibility import ELIGIBILITY
 from mutation.mutants_events import EVENTS
+from mutation.mutants_expiring_rows import EXPIRING_ROWS
 from mutation.mutants_expiry import EXPIRY
 from mutation.mutants_explored_write_sets import EXPLORED_WRITE_SETS
 from mutation.mutants_flow import FLOW
@@ -762,6 +763,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *MOVES,
     *ARCHIVE,
     *EXPIRY,
+    *EXPIRING_ROWS,
     *LOCK,
     *PAGES,
     *FLOW,

@@ -9,7 +9,6 @@ nothing to go back to. It raises the format by itself, as soon as a call or a ty
 from typing import Final
 
 #: The oldest and the newest format that this build knows. Format 6 adds no record: see ``group_names.ANY_NAME_FORMAT``.
-#: Format 7 adds shared leases, and frames in the outcomes of failed commands. Format 8 adds recorded backfills, expiring rows
-#: and purges.
+#: Format 7 adds shared leases, and frames in the outcomes of failed commands. Format 8 adds recorded backfills and purges.
 OLDEST_FORMAT: Final = 5
 NEWEST_FORMAT: Final = 8
