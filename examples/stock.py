@@ -16,7 +16,7 @@ import paxos
 
 # Never use synchronous = off: after a loss of power, the file could be wrong and look sound.
 SETUP = """
-    pragma journal_mode = wal; pragma synchronous = normal;
+    pragma journal_mode = wal; pragma synchronous = normal; pragma secure_delete = on;
     create table if not exists stock (item blob primary key, count integer not null);
     create table if not exists marks (instance integer primary key, mark blob not null);
 """

@@ -542,7 +542,7 @@ class FirstGroup(Group):
         return self._handle(await done)
 
     async def drop_group(self, name: str, *, force: bool = False, timeout: float = 10.0) -> None:
-        """Drops a group, and deletes its data on all nodes. Its name can then be used for another group.
+        """Drops a group, and deletes its state on all nodes. Its name is then free. :meth:`Admin.purge` also deletes its log.
 
         After this call, the group answers only stale reads, even at nodes that are cut off. To guarantee this, the drop needs a
         majority of the nodes of the group. After a drop has begun, the cluster finishes it by itself, even if this call fails.

@@ -196,6 +196,19 @@ def test_recycled_segments_are_purged_and_the_archive_is_named(tmp_path: Path) -
         assert secrets_in(tmp_path / "archive") == {"spare"}
 
 
+def test_an_observer_purges_too(tmp_path: Path) -> None:
+    with running(tmp_path, 1) as nodes:
+        group = nodes[1].create_group("kept", kind="shop", timeout=DEADLINE)
+        nodes.book[2] = book(1)[1]
+        nodes[1].admin.add(2, nodes.book[2], observer=True, timeout=DEADLINE)
+        nodes.start(2)
+        for each in group, nodes[1]:
+            each.execute(Shop.announce(secret("event")), timeout=DEADLINE)
+        wait_until(lambda: secrets_in(tmp_path / "2"), "the observer has the event")
+        nodes[2].admin.purge(timeout=10)
+        assert secrets_in(tmp_path) == set()
+
+
 def test_a_state_machine_without_snapshots_is_refused(tmp_path: Path) -> None:
     with running(tmp_path, 1, state_machine=Journal) as nodes:
         assert "has no snapshot() and restore()" in complaint(1, "admin", "purge", "--at", nodes.at(1))

@@ -15,15 +15,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from paxos.errors import (
-    ChangeRefused,
-    OutcomeUnknown,
-    VersionRefused,
-    error_text,
-    group_title,
-    listed,
-    printable,
-)
+from paxos.errors import ChangeRefused, OutcomeUnknown, VersionRefused, error_text, group_title, listed, printable
 from paxos.group.checkpoints.checkpoint_manager import UNABLE
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.records import EMPTY, Forget, Purge
@@ -66,9 +58,7 @@ class Purger:
         self._engine, self._files = groups.first.engine.node, groups.first.engine.files()
         self._done = 0  # the number of the last purge that this node has completed
         self._steps = 0  # counts the completed steps, so that a caller sees progress
-        self._waits: dict[
-            int, str
-        ] = {}  # by group: what its present step waits for. The node's own steps have the id 0
+        self._waits: dict[int, str] = {}  # by group, or 0 for the node: what the present step waits for
         self._task: Task | None = None
         self._first.peers.on(AskPurged, lambda node, question: self._first.peers.send(node, self._answer(question)))
 
@@ -78,9 +68,7 @@ class Purger:
         """Orders a purge, and waits for all members. Returns their archives."""
         first, table = self._first, self._groups.table
         await catch_up(first, self._tasks, deadline := self._tasks.now() + nanoseconds(timeout))
-        if unable := [
-            group_title(each.name) for each in self._groups.running.values() if not each.checkpoints.supported
-        ]:
+        if unable := [group_title(it.name) for it in self._groups.running.values() if not it.checkpoints.supported]:
             raise ChangeRefused(f"{listed(unable)} cannot be purged, and all groups share the log: {UNABLE}")
         if not await self._versions.reach_format(FORMAT, deadline):
             raise VersionRefused(f"a purge needs format {FORMAT}. Run `paxos admin upgrade` while all nodes are up")
@@ -102,9 +90,8 @@ class Purger:
                 reasons = "; ".join(f"node {node}: {printable(why)}" for node, why in waits.items())
                 raise OutcomeUnknown(f"the nodes {[*waits]} have not purged yet, but go on by themselves. {reasons}")
             await self._tasks.sleep(PAUSE_SECONDS)
-            new = await first.peers.ask(
-                waits.keys() - {first.node_id}, question, Purged, first.peers.deadline(PAUSE_SECONDS)
-            )
+            others = sorted(waits.keys() - {first.node_id})
+            new = await first.peers.ask(others, question, Purged, first.peers.deadline(PAUSE_SECONDS))
             for node, answer in (new | {first.node_id: self._answer(question)}).items():
                 if answer.steps > answers.get(node, silent).steps:
                     deadline = self._tasks.now() + nanoseconds(timeout)
@@ -166,10 +153,11 @@ class Purger:
                 return "it is catching up"
             aside = await self._tasks.run(self._list_aside)
             await self._in_each_group(partial(_forget, order), *([_confirm_majority] if aside else []))
-            tracked = {} if self._backlog is None else self._backlog.groups
-            await self._repeat(partial(self._may_end_segment, {id_: each.chosen() for id_, each in tracked.items()}))
+            await self._await_archive()
+            await self._repeat(self._needs_space)
             _, segment, _ = self._engine.log_span()
             self._engine.report_corrupt_segment(0)
+            await self._await_archive()  # for the values that have come meanwhile
             made: dict[int, int] = {}  # by group: the instance of its new checkpoint
             checkpoint, again = partial(_checkpoint, order, made), partial(_checkpoint_rebuilt, order, made)
             await self._in_each_group(checkpoint, _rebuild, again, partial(_remove_older, made))
@@ -179,11 +167,21 @@ class Purger:
         self._done = order.number if await self._tasks.run(partial(self._has_stamp, stamp)) else self._done
         return None
 
-    async def _may_end_segment(self, ends: dict[int, int]) -> str | None:
-        for id_, end in ends.items():
-            if self._backlog and (tracked := self._backlog.groups.get(id_)) and self._backlog.of(id_).end < end:
-                return f"the archive still lacks values of {group_title(tracked.group.name)}"
-        return "its disk is full" if self._first.engine.status().disk_full else None
+    async def _await_archive(self) -> None:
+        """A living group keeps its log for the archive by itself (rule 74), but a dropped one does not."""
+
+        async def lacks(backlog: Backlog, id_: int, end: int) -> str | None:
+            has_all = id_ not in backlog.groups or backlog.of(id_).end >= end
+            return (
+                None if has_all else f"the archive still lacks values of {group_title(backlog.groups[id_].group.name)}"
+            )
+
+        if (backlog := self._backlog) is not None:
+            for id_, end in [(id_, each.chosen()) for id_, each in backlog.groups.items()]:
+                await self._repeat(partial(lacks, backlog, id_, end))
+
+    async def _needs_space(self) -> str | None:
+        return "its disk is full" if self._first.engine.status().disk_full else None  # the log needs its spares then
 
     async def _free_log(self, segment: int) -> str | None:
         if self._engine.purged_segment() >= segment:

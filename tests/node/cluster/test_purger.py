@@ -1,0 +1,201 @@
+"""Purges in simulated clusters: what they wait for, and what they must keep (rule 105)."""
+
+import asyncio
+from typing import Any
+
+import pytest
+
+import paxos
+from disk_machines import Table
+from erased import secret, secrets_among
+from paxos.native.engine import formats
+from paxos.testing import SimCluster
+from simulation.purges import Vault, secrets_at
+from simulation.runner import Outcome, Plan, run
+
+pytestmark = pytest.mark.slow
+
+
+class Sink(Table):
+    """Keeps no value, so only the log has them."""
+
+    def apply(self, instance: int, value: bytes) -> object:
+        return self.insert(len(value))
+
+
+def cluster(**options: Any) -> SimCluster:
+    return SimCluster(Vault, kinds={"vault": Vault, "sink": Sink}, seed=1, **options)
+
+
+def archive_fails(sim: SimCluster, *nodes: int) -> None:
+    for replica in sim.cluster.replicas:
+        replica.store.fails = lambda method, fails=replica.id in nodes: fails
+
+
+def all_secrets(sim: SimCluster) -> set[str]:
+    return set().union(*(secrets_at(sim, replica.id) for replica in sim.cluster.replicas))
+
+
+def test_a_purge_waits_for_the_archive() -> None:
+    async def main() -> None:
+        node = sim.node(1)
+        group = await node.create_group("gone", kind="vault")
+        await sim.sleep(3)
+        archive_fails(sim, 1, 2, 3)
+        await sim.sleep(1)
+        await node.execute(Vault.add(1))
+        await sim.sleep(3)  # the nodes now wait for the archive, and read no more of their logs for it
+        await group.execute(Vault.add(2))
+        await node.drop_group("gone")
+        with pytest.raises(paxos.OutcomeUnknown, match="node 3: the archive still lacks values"):
+            await node.admin.purge(timeout=10)
+        assert all_secrets(sim) == {"1", "2"}
+        archive_fails(sim)
+        assert await node.admin.purge() == ["simulated"]
+        assert (all_secrets(sim), secrets_among(sim.cluster.archived.values())) == (set(), {"1", "2"})
+
+    with cluster(archive="/archive") as sim:
+        sim.run(main())
+
+
+def test_a_retry_does_not_run_again_and_a_live_subscriber_misses_nothing() -> None:
+    async def main() -> None:
+        node = sim.node(1)
+        async with sim.node(2).events() as events:
+            await node.execute(Vault.add(0), key="first")
+            purge, count = asyncio.create_task(sim.node(3).admin.purge()), 1
+            while not purge.done():
+                await node.execute(Vault.add(count))
+                await sim.sleep(0.01)
+                count += 1
+            await purge
+            assert [(await events.get(1)).value for _ in range(count)] == [*map(secret, range(count))]
+        with pytest.raises(paxos.ResultNotKept):
+            await node.execute(Vault.add(0), key="first")
+        assert await node.read(Vault.numbers()) == [*range(count)]
+
+    with cluster() as sim:
+        sim.run(main())
+
+
+def test_a_node_that_returns_purges_nothing_newer() -> None:
+    async def main() -> None:
+        await sim.node(1).execute(Vault.add(1))
+        await (await sim.node(1).create_group("old", kind="vault")).execute(Vault.add(2))
+        await sim.crash(3)
+        with pytest.raises(paxos.OutcomeUnknown, match=r"the nodes \[3\] have not purged"):
+            await sim.node(1).admin.purge(timeout=5)
+        groups = sim.node(1), await sim.node(1).create_group("new", kind="vault")
+        for group in groups:
+            await group.execute(Vault.add(3), key="later")
+        await sim.start(3)
+        await sim.sleep(1)
+        await sim.node(1).admin.transfer_all(3)
+        await sim.node(2).admin.transfer_all(3)
+        await sim.crash(3, power=True)
+        await sim.start(3)
+        await sim.sleep(30)
+        assert secrets_at(sim, 3) == {"3"}
+        assert [await group.execute(Vault.add(3), key="later") for group in groups] == [secret(3)] * 2
+
+    with cluster() as sim:
+        sim.run(main())
+
+
+def test_a_vote_stays_until_its_instance_is_chosen_and_then_goes() -> None:
+    async def main() -> None:
+        group = await sim.node(1).create_group("sink", kind="sink")
+        await group.execute(b"first")
+        old = (await group.leader()).node_id
+        sim.partition([old], [node for node in (1, 2, 3) if node != old])
+        lost = []
+        for _ in range(30):
+            lost.append(asyncio.create_task(sim.node(old).group("sink").propose(secret("vote").encode(), timeout=1)))
+            await sim.sleep(0.005)
+        await asyncio.gather(*lost, return_exceptions=True)
+        await sim.sleep(3)
+        sim.heal()
+        await sim.settle()
+        assert secrets_at(sim, old) == {"vote"}
+        await sim.node(1).admin.purge()
+        assert (all_secrets(sim), await group.read(b"")) == (set(), [5])
+
+    with cluster(tuning=paxos.Tuning(window=64)) as sim:
+        sim.run(main())
+
+
+def test_a_quarantine_stays_while_it_may_be_the_last_copy() -> None:
+    async def main() -> None:
+        await sim.node(1).create_group("pair", kind="vault", voters=[2, 3])
+        await sim.sleep(3)
+        archive_fails(sim, 1, 2, 3)
+        with pytest.raises(paxos.OutcomeUnknown):
+            await sim.node(1).admin.purge(timeout=5)
+        await sim.crash(2)
+        await sim.crash(3)
+        (quarantine := sim.cluster.replicas[2].folder.path / "quarantine/001").mkdir(parents=True)
+        archive_fails(sim)
+        await sim.start(3)
+        await sim.sleep(60)
+        assert quarantine.exists()
+        await sim.start(2)
+        await sim.sleep(60)
+        assert not quarantine.exists()
+
+    with cluster(archive="/archive") as sim:
+        sim.run(main())
+
+
+def test_old_data_that_move_to_a_purged_node_are_purged_again() -> None:
+    async def main() -> None:
+        group = await sim.node(1).create_group("moves", kind="vault", voters=[1])
+        await group.execute(Vault.add(1))
+        await sim.sleep(3)
+        archive_fails(sim, 1)
+        purge = asyncio.create_task(sim.node(2).admin.purge())
+        await sim.sleep(30)
+        await sim.node(2).admin.set_voters("moves", [1, 2])
+        assert (purge.done(), secrets_at(sim, 2)) == (False, {"1"})
+        archive_fails(sim)
+        await purge
+        assert all_secrets(sim) == set()
+
+    with cluster(archive="/archive") as sim:
+        sim.run(main())
+
+
+def test_an_older_cluster_refuses_until_its_upgrade(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        await sim.node(1).execute(Vault.add(1))
+        monkeypatch.undo()
+        for node in 1, 2, 3:
+            await (await sim.deploy(node)).wait_ready(30)
+        with pytest.raises(paxos.VersionRefused, match="paxos admin upgrade"):
+            await sim.node(1).admin.purge()
+        await sim.node(1).admin.upgrade()
+        await sim.node(1).admin.purge()
+        assert all_secrets(sim) == set()
+
+    monkeypatch.setattr(formats, "NEWEST_FORMAT", 7)
+    with cluster() as sim:
+        sim.run(main())
+
+
+def play(seed: int, spares: int = 0) -> Outcome:
+    outcome = run(Plan(seconds=6, spares=spares, groups=None, archive=None, workload="purges"), seed)
+    command = f"make simulate ARGS='--seeds {seed} --minutes 0.1 --spares {spares} --links none --workload purges'"
+    assert outcome.violation is None, f"{command}: {outcome.violation}"
+    return outcome
+
+
+def test_a_seed_gives_the_same_run_twice() -> None:
+    first, second = play(2), play(2)
+    assert (first.hash, first.operations) == (second.hash, second.operations)
+
+
+@pytest.mark.long
+def test_purges_keep_their_promises_under_all_faults() -> None:
+    total = Outcome()
+    for seed in range(12):
+        total.add(play(seed, spares=2 * (seed % 4 == 0)))
+    assert total.operations.keys() >= {"purges", "purges left to the cluster", "results dropped by a purge"}
