@@ -111,3 +111,29 @@ def test_new_index(report: Report, tmp_path: Path, tiny: bool) -> None:
             figures[f"{name}_p50_ms"] = statistics.median(waits) * 1000
             figures[f"{name}_longest_ms"] = max(waits) * 1000
     report_medians(report, "build_s", [figures])
+
+
+BACKFILL = """
+
+    @paxos.backfill("products")
+    def fill(self, key: str, product: Product) -> None:
+        product.lines = [product.stock]
+"""
+
+
+def test_backfill(report: Report, tmp_path: Path, tiny: bool) -> None:
+    """The waits of writes while one node brings a backfill of a million rows, and runs it. Goal: a p99 below 50 ms."""
+    rows = 1000 if tiny else 1_000_000
+    source = shutil.copytree(Path(shops.__file__).parent, tmp_path / "code/harness") / "shops.py"
+    with Nodes(tmp_path / "nodes", shops.Shop, checkout=tmp_path / "code") as nodes:
+        writer, canary = nodes.members[nodes.leader()], nodes.members[nodes.follower()]
+        writer.call(shops.grow, rows=rows)
+        nodes.call_at(nodes.members, shops.admin, action="checkpoint")
+        source.write_text(source.read_text().replace("# a release adds a backfill here", BACKFILL))
+        canary.close()
+        canary.start()
+        writer.call(shops.begin_writes, rows=rows)
+        waits = writer.call(shops.end_writes, classes=2, filled=True)
+    percentiles = statistics.quantiles(waits, n=100)
+    figures = {"p50_ms": percentiles[49] * 1000, "p99_ms": percentiles[98] * 1000, "longest_ms": max(waits) * 1000}
+    report_medians(report, "backfill_s", [{"backfill_s": sum(waits), "writes": len(waits)} | figures])

@@ -63,6 +63,10 @@ class Shop(paxos.Replicated):
     def classes(self) -> int:
         return len(applied_state(self).classes)
 
+    @paxos.query
+    def is_filled(self) -> bool:
+        return applied_state(self).present().is_filled("fill")  # a release adds a backfill here
+
 
 async def add(node: paxos.Node, first: int, rows: int) -> None:
     await node.execute(Shop.add(first, rows), timeout=300)
@@ -168,10 +172,10 @@ def begin_writes(node: paxos.Node, rows: int) -> None:
     _writers.append(asyncio.create_task(write()))
 
 
-async def end_writes(node: paxos.Node, classes: int) -> list[float]:
-    """Returns the seconds of each write, once the group has so many classes."""
+async def end_writes(node: paxos.Node, classes: int, filled: bool = False) -> list[float]:
+    """Returns the seconds of each write, once the group has so many classes. ``filled``: it also needs its backfill."""
     async with asyncio.timeout(300):
-        while await node.read(Shop.classes()) != classes:
+        while await node.read(Shop.classes()) != classes or await node.read(Shop.is_filled()) != filled:
             await asyncio.sleep(0.05)
     await asyncio.sleep(0.2)  # the other nodes apply the last write set, too
     await _writers.pop()

@@ -245,7 +245,7 @@ class _MachineCheck:
         if hidden:
             yield (
                 f"it does not show {listed(sorted(hidden))}, and the restored data have no values for {listed(sorted(added))}. "
-                "First start the release of the backup, or one that has both sets of names. Repeat each loop that has moved "
+                "First start the release of the backup, or one that has both sets of names. Let it move "
                 "the data, and then deploy this release. For a mere rename, use @paxos.stored_as"
             )
 

@@ -201,7 +201,7 @@ def _skipped_backfill(stored: Names, shown: Names, own: Names) -> Iterator[str]:
     if hidden and unfilled:
         yield (
             f"the schema does not show {listed(sorted(hidden))}, and no command has filled {listed(sorted(unfilled))} "
-            "here. If a release in between has moved these data, run that release first, and repeat its loop"
+            "here. If a release in between has moved these data, run that release first, and let it do so"
         )
 
 

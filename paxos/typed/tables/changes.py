@@ -308,7 +308,7 @@ def _required_fields(old: StoredClass, names: list[str]) -> list[str]:
 def _type_change_advice(name: str) -> str:
     if name == ITEMS:
         return "Allow both types, as in `Old | New`, and replace the items with commands"
-    return "Keep it, add another name for the new type, and fill that with a command"
+    return "Keep it, add another name for the new type, and fill that with a backfill"
 
 
 def _retired_decorator(names: list[str]) -> str:
