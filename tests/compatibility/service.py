@@ -149,6 +149,9 @@ def fill(node: paxos.SyncNode, serve: str, shop: Any) -> dict[str, Any]:
     groups = {kind: node.create_group(kind, kind=kind) for kind in GROUPS}
     node.drop_group("dropped")
     noted: dict[str, Any] = {"cursors": {}, "tokens": [], "shared leases": [*SHARING.values()]}
+    groups["counter"].execute(Counter.add("purged", 1), key="before the purge")
+    node.admin.purge()
+    noted["purged"] = True
     for name, bank in banks(node).items():
         bank.admin.set_key_lifetime(YEAR)  # an outage does not count, so these keys never expire in a test
         noted["cursors"][name] = bank.read(Bank.books(), with_cursor=True)[1]
@@ -203,6 +206,10 @@ def check(node: paxos.SyncNode, serve: str, shop: Any, noted: dict[str, Any], *,
     if "holds" in groups_in(noted):
         wait_until(lambda: read("holds", Holds.ends()) == [1, 1, 0], "the end of the hold that was set aside")
     assert read("counter", Counter.total("visits")) == sum(ROUNDS)
+    if noted.get("purged"):
+        with pytest.raises(paxos.ResultNotKept):
+            node.group("counter").execute(Counter.add("purged", 1), key="before the purge")
+        assert read("counter", Counter.total("purged")) == 1
     assert Dict.on(node.group("dict"), timeout=DEADLINE).items() == [(f"key {n}", {"list": [n, None]}) for n in ROUNDS]
     for name in noted.get("shared leases", ()):
         status = node.group(name).status()

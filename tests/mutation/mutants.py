@@ -36,6 +36,7 @@ from mutation.mutants_moves import MOVES
 from mutation.mutants_order import ORDER
 from mutation.mutants_overload import OVERLOAD
 from mutation.mutants_pages import PAGES
+from mutation.mutants_purges import PURGES
 from mutation.mutants_queue import QUEUE
 from mutation.mutants_reads import READING
 from mutation.mutants_requests import REQUESTS
@@ -761,6 +762,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *COPIES,
     *SEEDS,
     *MOVES,
+    *PURGES,
     *ARCHIVE,
     *EXPIRY,
     *EXPIRING_ROWS,
