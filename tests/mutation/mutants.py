@@ -9,6 +9,7 @@ from typing import Final
 from mutation.mutant import Mutant
 from mutation.mutants_agreed import AGREED
 from mutation.mutants_archive import ARCHIVE
+from mutation.mutants_backfills import BACKFILLS
 from mutation.mutants_background import BACKGROUND
 from mutation.mutants_campaign import CAMPAIGN
 from mutation.mutants_clients import CLIENTS
@@ -750,6 +751,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *TABLES,
     *EXPLORED_WRITE_SETS,
     *ELIGIBILITY,
+    *BACKFILLS,
     *DROPS,
     *SCHEMA,
     *DICT,
