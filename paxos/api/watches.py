@@ -8,7 +8,7 @@ from typing import Any, Final, Self
 
 from paxos.api.backend import GroupCalls, Unpicklable
 from paxos.api.waiting import Waiter, finish
-from paxos.errors import ConfigError, NodeClosed, NotAvailable, NotHere
+from paxos.errors import ConfigError, NodeClosed, NotAvailable, NotHere, Overloaded
 from paxos.group.tasks._pending import BLOCK
 from paxos.group.tasks.completion import NOBODY, Completion, complete, nanoseconds
 from paxos.group.tasks.subscriptions import ENDED, WATCH_HOLD_SECONDS, answer_digest
@@ -16,7 +16,7 @@ from paxos.group.tasks.verdict import Verdict, verdict_of
 from paxos.machine._calls import Query
 
 _ATTEMPT_SECONDS: Final = 2.0  # for the read with which a poll begins
-_PAUSE_SECONDS: Final = 0.1  # after a poll that has failed
+_FIRST_PAUSE_SECONDS, _LONGEST_PAUSE_SECONDS = 0.1, 1.0  # after a poll that has failed
 
 
 class _Poll:
@@ -49,28 +49,26 @@ class _AnyQueryWatch[R](Unpicklable):
 
     async def _next(self) -> Any:
         """Returns the next different outcome, or ENDED. After a failure it asks for any outcome, to learn that a node serves."""
-        until = math.inf
+        since = math.inf  # the time of the first of the present failures
         while not self._is_closed:
-            outcome = await self._poll(self._known if until == math.inf else b"")
+            outcome = await self._poll(self._known if since == math.inf else b"")
             if isinstance(outcome, BaseException):
-                until = min(until, self._waiter.now() + nanoseconds(self._timeout) / 1e9)
-                if not self._may_pass(outcome) or self._waiter.now() >= until:
+                since = min(since, now := self._waiter.now())
+                if not self._may_pass(outcome) or now - since >= self._timeout:
                     raise outcome
-                await self._waiter.expect_within(_PAUSE_SECONDS)
+                await self._waiter.expect_within(min(max(now - since, _FIRST_PAUSE_SECONDS), _LONGEST_PAUSE_SECONDS))
             elif outcome is not None and (digest := answer_digest(outcome)) != self._known:
                 self._known = digest
                 if (block := BLOCK.get()) is not None:
                     block.end_confirmations()
                 return outcome
             else:
-                until = math.inf
+                since = math.inf
         return ENDED
 
     async def _poll(self, known: bytes) -> Any:
         if self._waits is not NOBODY:
-            raise RuntimeError(
-                "another task or thread waits for this watch. Give each its own: equal watches share their runs"
-            )
+            raise RuntimeError("another task or thread waits for this watch. Give each of them a watch of its own")
         seconds = min(self._timeout, _ATTEMPT_SECONDS)
         self._waits = waits = self._waiter.expect(2 * WATCH_HOLD_SECONDS if known else self._timeout, NotAvailable)
         try:
@@ -86,9 +84,9 @@ class _AnyQueryWatch[R](Unpicklable):
             complete(waits, None)  # a node in this process then drops the poll
 
     def _may_pass(self, error: BaseException) -> bool:
-        if self._calls.in_process and isinstance(error, NodeClosed | NotHere):  # there is no other node to ask
-            return False
-        return isinstance(error, NotAvailable | NodeClosed) and verdict_of(error) is not Verdict.FINAL
+        if isinstance(error, NodeClosed | NotHere):  # only a client that is open has another node to ask
+            return not self._calls.in_process and verdict_of(error) is not Verdict.FINAL
+        return isinstance(error, NotAvailable) or (isinstance(error, Overloaded) and bool(self._known))
 
     def close(self) -> None:
         """Ends the iteration, also one that waits. After ``break`` or a cancellation, a watch needs no call of this method."""

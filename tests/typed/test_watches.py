@@ -66,6 +66,11 @@ class Shop(Replicated):
         return [*self.items.items(start=start, stop=stop, reverse=reverse)]
 
     @query
+    def first(self, start: int) -> tuple[int, Item] | None:
+        RUNS["first", start] += 1
+        return next(iter(self.items.items(start=start)), None)
+
+    @query
     def coloured(self, colour: int) -> list[Any]:
         RUNS["coloured", colour] += 1
         return [*self.by_colour.keys(prefix=(colour,))]
@@ -377,7 +382,8 @@ def _drawn(dice: random.Random) -> tuple[Any, ...]:
     key = dice.randrange(-20, 300)
     return dice.choice([
         ("colour", key), ("between", key, key + dice.choice([1, 9, 200]), dice.random() < 0.5), ("coloured", dice.randrange(9)),
-        ("noted", "a long text that begins as all the others do" + str(key % 5)), ("size",), ("said",), ("chosen",),
+        ("noted", "a long text that begins as all the others do" + str(key % 5)), ("first", key), ("size",), ("said",),
+        ("chosen",),
     ])  # fmt: skip
 
 
@@ -388,6 +394,8 @@ def _may_run(call: tuple[Any, ...], key: int, colours: set[int | None], rows: di
             return bool(wanted == key)
         case "between", start, stop, _:
             return not any(key < other < start or stop <= other < key for other in rows)
+        case "first", start:
+            return key >= start and not any(start <= other < key for other in rows)
         case "coloured", wanted:
             others = [other for row, other in rows.items() if row != key]
             return any(

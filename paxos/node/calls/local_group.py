@@ -276,9 +276,8 @@ class LocalGroup:
         self, done: Completion, query: Query[Any], known: bytes, timeout: float, machine: int | None
     ) -> Callable[[], object]:
         def begin(group: GroupRuntime, done: Completion, left: float) -> None:
-            into = (choice := group.proposals.choice).of_client(
-                [query.method.owner_name], True, choice.of((query,), machine)
-            )
+            choice = group.proposals.choice
+            into = choice.of_client([query.method.owner_name], True, choice.of((query,), machine))
             self._runtime.watches.poll(group, done, into, query.data, known, left)
 
         self._call(done, timeout, begin)

@@ -1,7 +1,7 @@
 """Sends the polls of watched queries. They are a form of READ, because an older node would hang up after an unknown call."""
 
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any
 
 from paxos.errors import ConfigError, NotAvailable, VersionRefused
 from paxos.group.tasks.completion import NOBODY, Completion, complete, complete_with
@@ -11,8 +11,6 @@ from paxos.remote.client.failures import Kind
 from paxos.remote.client.handles import TargetGroup
 from paxos.remote.client.link import ClientLink
 from paxos.remote.rpc.rpcs import BAD_REPLY
-
-_WITHDRAW_SECONDS: Final = 30.0
 
 
 class RemotePoll:
@@ -36,9 +34,8 @@ class RemotePoll:
 
     def withdraw(self, link: ClientLink, _: Completion) -> None:
         if self._call is not None and (on := self._call.session) is not None:
-            link.begin(
-                Call(NOBODY, TargetGroup(), "PING", _WITHDRAW_SECONDS, ("UNWATCH", self._name), Kind.PINNED, on=on)
-            )
+            words = "UNWATCH", self._name
+            link.begin(Call(NOBODY, TargetGroup(), "PING", WATCH_HOLD_SECONDS, words, Kind.PINNED, on=on))
 
     def set_result(self, outcome: object, /) -> None:
         self._call, self.has_ended = None, True
@@ -52,8 +49,6 @@ class RemotePoll:
                 router.note_refusal(call.session, call, error)  # type: ignore[arg-type]
                 self.send(self._link, self._done)
                 return
-            error = VersionRefused(
-                "watch() needs a node with paxos 0.5 or later, and this client has found none. Upgrade them"
-            )
+            error = VersionRefused("watch() needs a node with paxos 0.5 or later, but this client has found none")
         self.has_ended = True
         complete_with(self._done, error)

@@ -73,14 +73,14 @@ def _read(
             consistency, staleness = b"linearizable", b""
             timeout /= 2  # if this node is cut off or its disk hangs, the client still has time for another one
     into = machine_of(group, machine, classes, queries)
-    if consistency == b"watch":
-        _poll(call, group, reply, timeout, into, shape, *queries)
-        return
     if has_built_in(group.proposals.machines.get(into), queries):
         call.connection.authorize_built_in(BACKUP, group, classes)
         queries = tuple(map(Permitted, queries))
     if group.state.waits_for is not None and group.agreed.has_begun and group.applier.readable() < 0:
         raise group.state.explain(NotAvailable("this node answers no queries now, so ask another one"))
+    if consistency == b"watch":
+        _poll(call, group, reply, timeout, into, shape, *queries)
+        return
     # If a batch's answers are too large, the client retries each call alone, and the retries wait for buffer space.
     most = _dispatch.REPLY_BYTES if shape == _BATCH_OF_READS else _dispatch.RESULT_BYTES
     done = reply
@@ -98,9 +98,8 @@ def _poll(
 ) -> None:
     """Serves the form of READ that waits for another answer. ``name`` is a number, a colon, and the digest of the last one."""
     client = call.connection
-    if (
-        client.outbox.asked > _dispatch.CALL_BYTES // 2 or client.account.share.short_of_bytes
-    ):  # other calls need the rest
+    # Waiting polls use up the budgets for calls in flight. Other calls need the second half.
+    if client.outbox.asked > _dispatch.CALL_BYTES // 2 or client.account.share.short_of_bytes:
         raise Overloaded(
             f"this client waits for {len(client.polls):,} watches, and it or its user has reached the limit of this node. Watch "
             "fewer queries, or use several clients and nodes"

@@ -9,7 +9,7 @@ import pytest
 
 import paxos
 from fake_node import Fake
-from nodes import DEADLINE, book, story, until
+from nodes import DEADLINE, book, story
 from paxos.machine.statemachine import check_consistency
 from paxos.remote.rpc.replies import encode
 from paxos.typed.codec.class_codec import ClassCodec
@@ -101,12 +101,10 @@ async def test_too_many_watches_leave_room_for_other_calls(
         watches = [client.watch(Bank.balance("bob")) for _ in range(40)]
         assert [await anext(watch) for watch in watches] == [1] * 40
         waits = [asyncio.ensure_future(anext(watch)) for watch in watches]
-        await until(lambda: waits[-1].done(), "the last watch is refused")
+        with pytest.raises(paxos.Overloaded, match="watches"):
+            await asyncio.ensure_future(anext(client.watch(Bank.balance("bob"))))
         await client.execute(Bank.put("bob", 2))
-        outcomes = await asyncio.gather(*waits, return_exceptions=True)
-        assert outcomes[0] == 2
-        assert {type(outcome) for outcome in outcomes} == {int, paxos.Overloaded}
-        assert await anext(watches[-1]) == 2
+        assert await asyncio.gather(*waits) == [2] * 40  # a watch that has begun tries again
 
 
 def as_release_0_4(words: list[bytes]) -> bytes | Exception:
