@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, Final
 
+from paxos.typed.codec.caching import cached
 from paxos.typed.codec.sentinels import is_sentinel
 
 _TYPING: Final = ("typing", "typing_extensions", "annotationlib")
@@ -21,6 +22,8 @@ _BODY: Final = "__classdict__"  # the cell through which lazy annotations access
 
 def resolved(hint: Any, module: str, names: Mapping[str, Any], what: str, advice: str = "") -> Any:
     """Returns an annotation with its strings evaluated. Raises TypeError if it names something that does not exist."""
+    if isinstance(hint, type):
+        return hint
     if isinstance(hint, typing.ForwardRef):  # of a TypedDict; Python 3.14 would resolve nested strings without a module
         hint, module = hint.__forward_arg__, hint.__forward_module__ or module
     if isinstance(hint, str) and hint.isidentifier():
@@ -70,8 +73,8 @@ def annotations_of(annotated: Any, owner: type) -> dict[str, Any]:
 
 def _resolved_in(annotated: Any, owner: type, written: Mapping[str, Any]) -> dict[str, Any]:
     """Evaluates the strings in some annotations of a class or a function that is in the body of ``owner``."""
-    members = [member for cls in owner.__mro__[::-1] for member in vars(cls).items()]
-    names = {name: each for name, each in members if _defines_type(name, each)}
+    members = [member for cls in owner.__mro__[-2::-1] for member in vars(cls).items()] if written else []
+    names = {name: each for name, each in members if _may_be_type(type(each)) and _defines_type(name, each)}
     what = annotated.__qualname__
     defining_class = next((cls for cls in owner.__mro__ if cls.__qualname__ == what.rpartition(".")[0]), owner)
     for each in (owner, *_type_parameters(defining_class), *getattr(annotated, "__type_params__", ())):
@@ -237,6 +240,12 @@ def is_type(value: object) -> bool:
     """Whether a value is a class, or something like ``list[int]`` or a type variable."""
     special = type(value).__module__ in _TYPING or type(value).__name__ == "InitVar"
     return (special and not is_sentinel(value)) or isinstance(value, type) or typing.get_origin(value) is not None
+
+
+@cached
+def _may_be_type(cls: type) -> bool:
+    """Quickly excludes methods and other descriptors, because the annotations of each method look at all members."""
+    return issubclass(cls, type) or not hasattr(cls, "__get__")
 
 
 def _defines_type(name: str, member: Any) -> bool:
