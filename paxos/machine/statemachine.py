@@ -3,7 +3,7 @@
 import inspect
 import io
 import threading
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, Never, Protocol, get_args
@@ -523,6 +523,15 @@ def stop_hook(machine: StateMachine) -> Callable[[bool, bool], bool]:
 def scrub_hook(machine: StateMachine) -> Callable[[int], Callable[[], int] | None]:
     """Returns the function that the scrub calls between two instances."""
     return unwrapped(machine)._paxos_scrub
+
+
+def clear_hook(machine: StateMachine) -> Callable[[Any, Any], Awaitable[None]]:
+    """Returns the function that a leader awaits before a purge."""
+    return machine._paxos_clear
+
+
+def forget_hook(machine: StateMachine) -> Callable[[], None]:
+    return machine._paxos_forget
 
 
 def share_hook(machine: StateMachine) -> Callable[[Path], list[Path]]:
