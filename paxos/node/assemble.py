@@ -20,7 +20,7 @@ only through an :class:`Extension`. A state machine with *marks* keeps its state
 
 import itertools
 from collections.abc import Mapping
-from functools import cache, partial
+from functools import partial
 from operator import call
 from typing import TYPE_CHECKING
 
@@ -89,7 +89,6 @@ from paxos.node.status.survey import Survey
 if TYPE_CHECKING:
     from paxos.node.archive.archiver import Archiver
     from paxos.node.archive.backlog import Backlog
-    from paxos.node.cluster.purger import Purger
 
 
 def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms) -> NodeRuntime:
@@ -140,14 +139,6 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
     address = platform.addresses.get(engine.node_id)  # a simulated node has none
     zone = options.zone or (parse_address(address)[0].lower() if address else "")  # by default, each host is a zone
     site = Site(zone, options.priority == 0)
-
-    @cache
-    def purger() -> Purger:
-        from paxos.node.cluster.purger import Purger  # lazy: most clusters are never purged
-
-        archive = "" if platform.archive is None else platform.archive[0].store.location
-        return Purger(groups, versions, tasks, files, backlog, archive, platform.directory)
-
     cluster = ClusterRuntime(
         groups,
         versions,
@@ -156,7 +147,6 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
         site,
         platform.addresses,
         platform.wall_clock,
-        purger,
         platform.restore_stride,
     )
 

@@ -54,6 +54,7 @@ from paxos.status import NodeStatus
 
 if TYPE_CHECKING:
     from paxos.node.archive.archiver import Archiver
+    from paxos.node.purger import Purger
     from paxos.node.watches import NodeWatches
 
 #: The largest number of values that a single group applies in one turn of the event loop. ``TURN_NS`` limits the time.
@@ -334,6 +335,13 @@ class NodeRuntime:
         """The slow calls of this node. All groups share them."""
         return self.groups.first.proposals.slow
 
+    @cached_property
+    def purger(self) -> Purger:
+        from paxos.node.purger import Purger  # lazy: most clusters are never purged
+
+        backlog = None if self.archiver is None else self.archiver.backlog
+        return Purger(self._platform, self.groups, self.cluster.versions, self.tasks, backlog)
+
     def do_regular_work(self) -> None:
         """Does the regular work. Even a group without events may have calls to time out, for example if the disk hangs."""
         self.hangs.note_progress()
@@ -379,6 +387,8 @@ class NodeRuntime:
         self._active = {}
         active.pop(0, None)
         self.cluster.tend_members(active)
+        if (order := self.first.agreed.purge) and not self.cluster.versions.starting and not self.first.state.outside:
+            self.purger.follow(order)
         self.balancer.tick(bool(active))
         self._maintenance.add(self.balancer.balance, [0])
 

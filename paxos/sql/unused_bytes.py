@@ -15,7 +15,7 @@ from paxos.group.tasks.runner import Tasks
 from paxos.sql import protocol as p
 from paxos.sql.page_store import PageReader
 
-_OWNER: Final = 1
+_OWNER_ID: Final = 1
 _LEASE_SECONDS, _PAUSE_SECONDS = 10.0, 0.05
 _PAGES_AT_ONCE: Final = 8192  # between two renewals of the lock
 #: From this size on, the first byte of an overflow page may equal the type of a b-tree page.
@@ -30,19 +30,19 @@ async def clear(
     pin: Callable[[], tuple[bytes, PageReader]], tasks: Tasks, propose: Callable[[bytes], Awaitable[bytes]]
 ) -> None:
     """``pin`` returns the base and a reader of the present state. The lock stays held, since a commit can move unused bytes."""
-    take = p.Take(_OWNER, _LEASE_SECONDS, name="paxos admin purge").encode()
-    while p.read_lock(await propose(take)).holder != _OWNER:
+    take = p.Take(_OWNER_ID, _LEASE_SECONDS, name="paxos admin purge").encode()
+    while p.read_lock(await propose(take)).holder != _OWNER_ID:
         await tasks.sleep(_PAUSE_SECONDS)
     base, reader = pin()
     with contextlib.closing(reader):
         batches = _batches(lambda number: reader.read(reader.pages, number - 1, 1), size := reader.pages[2])
         while (changes := await tasks.run(lambda: next(batches, None))) is not None:
-            write = p.Write(_OWNER, base, p.pack(changes) + p.pack_summary(["purge"]), size, True)
+            write = p.Write(_OWNER_ID, base, p.pack(changes) + p.pack_summary(["purge"]), size, True)
             outcome, lock = p.read_written(await propose(write.encode()))
             if outcome is not p.WriteOutcome.DONE:
                 raise NotAvailable(f"its free pages could not be cleared: {outcome.name}")
             base = lock.base
-    await propose(p.Leave(_OWNER).encode())
+    await propose(p.Leave(_OWNER_ID).encode())
 
 
 def _batches(read: Callable[[int], bytes], size: int) -> Iterator[list[p.Change]]:

@@ -36,7 +36,7 @@ STORED = {
     "kv.values": "VERSION",
     "native.engine.formats": "NEWEST_FORMAT",
     "node.archive.archive_format": "ArchiveIndex Run Notice MAGIC",
-    "node.cluster.purger": "FILE",
+    "node.purger": "FILE",
     "node.joining": "_Joined JOINED_VERSION",
     "offline.exports.header": "Header FORMAT",
     "offline.log_records": "",

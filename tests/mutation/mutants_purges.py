@@ -6,7 +6,7 @@ from mutation.mutant import Mutant
 
 __all__ = ["PURGES"]
 
-_SIMULATED: Final = "test node/cluster/test_purger.py::"
+_SIMULATED: Final = "test node/test_purger.py::"
 _REAL: Final = "test cli/test_purge.py::"
 
 PURGES: Final[tuple[Mutant, ...]] = (
@@ -29,7 +29,7 @@ PURGES: Final[tuple[Mutant, ...]] = (
     Mutant(
         "purge-keeps-old-marks",
         "105: a state on disk keeps its old marks",
-        "node/cluster/purger.py:_rebuild",
+        "node/purger.py:_rebuild",
         "await group.recovery.repair.rebuild()",
         "pass",
         hunt="purges",
@@ -37,7 +37,7 @@ PURGES: Final[tuple[Mutant, ...]] = (
     Mutant(
         "purge-outruns-the-archive",
         "105: a purge deletes the values of a dropped group that the archive lacks",
-        "node/cluster/purger.py:_await_archive",
+        "node/purger.py:_await_archive",
         "await self._repeat(partial(lacks, backlog, id_, end))",
         "pass",
         hunt=_SIMULATED + "test_a_purge_waits_for_the_archive",
@@ -45,7 +45,7 @@ PURGES: Final[tuple[Mutant, ...]] = (
     Mutant(
         "purge-deletes-the-last-copy",
         "105: a purge deletes a quarantine although a group has no majority",
-        "node/cluster/purger.py:_purge",
+        "node/purger.py:_purge",
         "[_confirm_majority] if aside else []",
         "[]",
         hunt=_SIMULATED + "test_a_quarantine_stays_while_it_may_be_the_last_copy",
@@ -53,7 +53,7 @@ PURGES: Final[tuple[Mutant, ...]] = (
     Mutant(
         "purge-reaches-later-groups",
         "105: an old order drops the results of a new group",
-        "node/cluster/purger.py:_must_forget",
+        "node/purger.py:_must_forget",
         "group.id <= order.last_group and ",
         "",
         hunt=_SIMULATED + "test_a_node_that_returns_purges_nothing_newer",
@@ -61,7 +61,7 @@ PURGES: Final[tuple[Mutant, ...]] = (
     Mutant(
         "purge-ignores-moves",
         "105: a purge succeeds although a purged node has fetched old data",
-        "node/cluster/purger.py:purge",
+        "node/purger.py:purge",
         "if has_moves or ",
         "if ",
         hunt=_SIMULATED + "test_old_data_that_move_to_a_purged_node_are_purged_again",

@@ -54,7 +54,7 @@ from paxos.group.system.timers import NEVER_SECONDS, checked_wake_at, due_ns, ha
 from paxos.group.system.version_table import FIRST, VersionTable
 from paxos.machine.context import Context, GroupContext
 from paxos.machine.inspection import known_versions, of_library, span_text
-from paxos.machine.statemachine import StateMachine, has_marks, unwrapped
+from paxos.machine.statemachine import StateMachine, forget_hook, has_marks, unwrapped
 from paxos.native.engine import formats
 from paxos.native.engine._running import NEXT_WAKE, TIMER, RunningCall
 from paxos.native.engine._timeline import SAVED_BYTES, Timeline
@@ -348,6 +348,16 @@ class Agreed:
             self.keys.set_limit(change.keys)
         else:
             self.keys.set_lifetime(change.ns, self.times.steady)
+
+    def order_purge(self, record: Purge) -> None:
+        self.purge = max(self.purge or record, record, key=lambda each: each.number)
+
+    def forget(self, number: int) -> None:
+        """Applies the part of a ``Forget`` record that concerns the keys and the state machines."""
+        self.forgotten = number
+        self.keys.drop_results()
+        for machine in self.machines.values():
+            forget_hook(machine)()
 
     def _resume_timers(self) -> None:
         self._context.paused, self.pauses = False, {}

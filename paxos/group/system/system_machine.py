@@ -194,7 +194,7 @@ class SystemMachine(StateMachine):
                 self.events.set_limit(record.size)
                 return DONE
             case r.Purge() if self.table is not None:
-                self.agreed.purge = max(self.agreed.purge or record, record, key=lambda each: each.number)
+                self.agreed.order_purge(record)
                 return DONE
             case r.Forget():
                 if record.number > self.agreed.forgotten:  # a repeated record must not drop later results (rule 92)
@@ -219,13 +219,10 @@ class SystemMachine(StateMachine):
 
     def _forget(self, number: int) -> None:
         """Drops all that may quote erased data. The keys and the batches stay, so no call runs twice (rule 105)."""
-        self.agreed.forgotten = number
-        self.agreed.keys.drop_results()
+        self.agreed.forget(number)
         self.callers.drop_all_results()
         self.events.drop_oldest(0)
         self.parts.clear()
-        for machine in self.agreed.machines.values():
-            machine._paxos_forget()
 
     def _join(self, instance: int, record: r.JoinParts, step: Step) -> object:
         value = self.parts.join(record)

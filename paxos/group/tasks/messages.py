@@ -285,7 +285,7 @@ class Unused(AnswerMessage, frozen=True):
 
 
 class AskPurged(Message, frozen=True):
-    """Asks whether the receiver has carried out this order to purge, or a later one; see node/cluster/purger.py."""
+    """Asks whether the receiver has carried out this order to purge, or a later one; see node/purger.py."""
 
     number: U64
 

@@ -17,7 +17,7 @@ work on to the parts in this folder. The module itself has two jobs:
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from paxos.config import voter_ids
 from paxos.errors import (
@@ -57,9 +57,6 @@ from paxos.node.cluster.readiness import Readiness
 from paxos.node.cluster.versions import Versions
 from paxos.status import GroupInfo
 
-if TYPE_CHECKING:
-    from paxos.node.cluster.purger import Purger
-
 #: Seconds between two attempts to report the kinds of this node.
 REPORT_AGAIN_SECONDS: Final = 0.25
 #: A refused request for a group is retried only while this many ns, or half its timeout, are left. A later attempt would
@@ -85,7 +82,6 @@ class ClusterRuntime:
         site: Site,
         addresses: Mapping[int, str],
         wall: Callable[[], int],
-        purger: Callable[[], Purger],
         stride: int = STRIDE_INSTANCES,
     ) -> None:
         self._groups = groups
@@ -100,7 +96,7 @@ class ClusterRuntime:
         self.kinds = tuple(sorted(kinds.versions))
         self.locator = Locator(groups, tasks, addresses)
         self.placer = Placer(groups, versions, self.locator, tasks, site, kinds.needs_all_nodes)
-        self._wall, self.purger = wall, purger
+        self._wall = wall
         self.steps = MemberSteps(first, groups.table, groups.running, groups.infos)
         self.missing_voters = MissingVoters(first, groups.table)
         self._lost_majorities = LostMajorities(first, groups.table, groups.running)
@@ -182,8 +178,6 @@ class ClusterRuntime:
         if not self.versions.starting and self._first.state.outside is None:
             self.missing_voters.check()
             self._lost_majorities.check()
-            if (order := self._first.agreed.purge) is not None:
-                self.purger().follow(order)
         if self._table.rows or self._table.leaving or self._first.members.now.leaving:
             for node in self.steps.reconcile(active):
                 self.changes.remove_as_leader(node)

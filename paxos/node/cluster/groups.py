@@ -95,7 +95,7 @@ class Groups:
         self._changes = changes.queue
         self._builder = builder
         self._versions = versions
-        self._files = files
+        self.files = files
         self._moves = moves
         self._learners = learners
         self._handling_change = False  # whether a change has left the queue, but is not carried out yet
@@ -161,7 +161,7 @@ class Groups:
         for id_ in [id_ for id_ in self._engine.group_ids() if self.table.was_dropped(id_)]:
             self._drop(id_)
         self._unstarted = self.table.rows.copy()
-        self._files.erase()
+        self.files.erase()
 
     def take_changed(self) -> dict[int, None]:
         """Returns the ids of the groups that are new or have changed hosts since the last call."""
@@ -190,11 +190,11 @@ class Groups:
         self._changed[row.id] = None
         # Keep running a group that is moving away: this node may still lead it, and must then change its members.
         wanted = self._is_host(row) or self.first.node_id in row.voters
-        if not self._is_host(row) or row.id in self._files.freeing:
+        if not self._is_host(row) or row.id in self.files.freeing:
             self._moved[row.id] = None
         if row.id in self.running or not (wanted or row.id in self._moves.stored):
             return
-        if row.id in self._files.freeing or self._moves.stays_away(row, wanted):
+        if row.id in self.files.freeing or self._moves.stays_away(row, wanted):
             return
         if row.restoring and (self.first.node_id, self._engine.incarnation) not in row.members:
             return  # after a lost disk, this node would rejoin the group, and the initial checkpoint would undo that (rule 73)
@@ -273,7 +273,7 @@ class Groups:
         with self._lock:
             self.failed.pop(id_, None)
         self._engine.drop_group(id_)
-        self._files.erase()
+        self.files.erase()
 
     def _close(self, group: GroupRuntime, gone: Callable[[], PaxosError]) -> None:
         with self._lock:
@@ -283,12 +283,12 @@ class Groups:
         self._learners.forget(group)
         self._moves.stop_asking(group)
         if (marked := group.applier.marked) is not None:
-            self._files.wait_for(group.id, marked)
+            self.files.wait_for(group.id, marked)
 
     def free_moved(self) -> None:
         """Frees the groups that have moved away (rule 80). Starts those that have returned during their deletion."""
         steps = 0  # limited by MOST_FREED_GROUPS
-        for id_ in [id_ for id_ in self._moved if id_ not in self._files.freeing]:
+        for id_ in [id_ for id_ in self._moved if id_ not in self.files.freeing]:
             row, group = self.table.rows.get(id_), self.running.get(id_)
             if group is not None and not self.has_moved(id_):
                 self._moves.stop_asking(group)

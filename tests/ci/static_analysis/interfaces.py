@@ -110,6 +110,9 @@ FOR_SQL = {
     # the node verifies the files of the database, and offers them to other processes
     "_paxos_scrub",
     "_paxos_share",
+    # before a purge, a task of the leader overwrites the unused bytes of the database
+    "_paxos_clear",
+    "paxos.group.tasks.runner.Tasks",
     "_paxos_on_all_nodes",  # programs expect this state at their own node, so `replicas` does not apply
     "paxos.syscalls",  # system calls on Linux and macOS
     # the same for native code
@@ -143,6 +146,7 @@ FOR_KV = {
     # the service reports its limits, and checks values that come through `serve=`
     "_paxos_limits",
     "_paxos_check_client",
+    "_paxos_forget",  # a purge drops the names of watched keys
     "paxos.syscalls",  # system calls on Linux and macOS
     "paxos.errors.ValueTooLarge",  # an error that they translate
     # options and addresses

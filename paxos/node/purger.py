@@ -23,12 +23,13 @@ from paxos.group.tasks.completion import nanoseconds
 from paxos.group.tasks.messages import AskPurged, Purged
 from paxos.group.tasks.retry import Retry
 from paxos.group.tasks.runner import Future, Task, Tasks
+from paxos.machine.statemachine import clear_hook
 from paxos.native.log.freeing import remove_tree
 from paxos.native.log.quarantine_mark import replace
 from paxos.node.cluster.commits import catch_up, commit
-from paxos.node.cluster.dropped_files import DroppedFiles
 from paxos.node.cluster.groups import Groups
 from paxos.node.cluster.versions import Versions
+from paxos.node.platform import Platform
 from paxos.syscalls import sync_path
 
 if TYPE_CHECKING:
@@ -47,14 +48,14 @@ type _GroupStep = Callable[[GroupRuntime], Coroutine[Any, Any, str | None]]
 
 
 class Purger:
-    """The purges of one node. ``archive`` is the location of its archive, or empty. Use it on the applying thread only."""
+    """The purges of one node. Use it on the applying thread only."""
 
     def __init__(
-        self, groups: Groups, versions: Versions, tasks: Tasks, dropped: DroppedFiles, backlog: Backlog | None, archive: str,
-        directory: Path,
-    ) -> None:  # fmt: skip
+        self, platform: Platform, groups: Groups, versions: Versions, tasks: Tasks, backlog: Backlog | None
+    ) -> None:
         self._groups, self._first, self._versions, self._tasks = groups, groups.first, versions, tasks
-        self._dropped, self._backlog, self._archive, self._directory = dropped, backlog, archive, directory
+        self._backlog, self._directory = backlog, platform.directory
+        self._archive = "" if platform.archive is None else platform.archive[0].store.location
         self._engine, self._files = groups.first.engine.node, groups.first.engine.files()
         self._done = 0  # the number of the last purge that this node has completed
         self._steps = 0  # counts the completed steps, so that a caller sees progress
@@ -161,7 +162,7 @@ class Purger:
             made: dict[int, int] = {}  # by group: the instance of its new checkpoint
             checkpoint, again = partial(_checkpoint, order, made), partial(_checkpoint_rebuilt, order, made)
             await self._in_each_group(checkpoint, _rebuild, again, partial(_remove_older, made))
-            self._dropped.erase()
+            self._groups.files.erase()
             await self._repeat(partial(self._free_log, segment))
             await self._repeat(partial(self._tasks.run, partial(self._finish, aside, stamp)))
         self._done = order.number if await self._tasks.run(partial(self._has_stamp, stamp)) else self._done
@@ -185,7 +186,7 @@ class Purger:
 
     async def _free_log(self, segment: int) -> str | None:
         if self._engine.purged_segment() >= segment:
-            return "it still has files of dropped or moved groups" if self._dropped.is_erasing else None
+            return "it still has files of dropped or moved groups" if self._groups.files.is_erasing else None
         if (group := self._groups.running.get(self._engine.oldest_log_user() or 0)) is None:
             return "a group that does not run here needs the old log"
         await _confirm_majority(group)  # an accepted value stays until its instance is chosen
@@ -230,7 +231,7 @@ async def _forget(order: Purge, group: GroupRuntime) -> str | None:
         if not group.leads():
             return "it waits for its leader" if group.leadership.settled else "it has no leader"
         for id_, machine in group.agreed.machines.items():
-            await machine._paxos_clear(group.tasks, partial(propose, id_))
+            await clear_hook(machine)(group.tasks, partial(propose, id_))
         await group.proposals.commit(Forget(order.number).encode(), group.peers.deadline(ATTEMPT_SECONDS))
     return None
 
