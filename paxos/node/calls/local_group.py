@@ -538,7 +538,7 @@ class LocalNode(LocalGroup):
 
     def purge(self, done: Completion, timeout: float) -> None:
         async def purge() -> list[str]:
-            return await self._runtime.cluster.purger().purge(timeout)  # only the applying thread may make the purger
+            return await self._runtime.purger.purge(timeout)  # only the applying thread may make the purger
 
         self._runtime.tasks.start(purge(), done)
 
