@@ -97,6 +97,29 @@ class Holds(paxos.Replicated):
         return [hold.ends for hold in self.holds.values()]
 
 
+class Visits(paxos.Replicated):
+    """Since format 8. An older cluster refuses this class."""
+
+    visits: paxos.Table[int, int]
+    earlier = paxos.filled()
+    #: These rows fail while the files are recorded, so the files have the cursor of a backfill.
+    broken: ClassVar[set[int]] = set()
+
+    @paxos.command
+    def add(self, rows: int) -> None:
+        self.visits.update(dict.fromkeys(range(1, rows), 0))
+
+    @paxos.backfill("visits")
+    def visit(self, key: int, count: int) -> None:
+        self.visits[key] = count + 1
+        if key in self.broken:
+            raise KeyError(key)
+
+    @paxos.query
+    def counts(self) -> set[int]:
+        return {*self.visits.values()}
+
+
 KINDS = {
     "bank": Bank, "counter": Counter, "dict": Dict, "kv": KvStateMachine, "lock": Lock, "queue": Queue,
     "sql": paxos.sql.Database,
@@ -104,20 +127,25 @@ KINDS = {
 #: Each of these groups has the kind of its name.
 GROUPS = *KINDS, "shop"
 #: The same for the groups that only newer files have. ``noted["later groups"]`` lists those.
-LATER_KINDS = {"holds": Holds}
+LATER_KINDS = {"holds": Holds, "visits": Visits}
 #: The group whose voters begin to share a lease in each round.
 SHARING = {1: "counter", 2: "dict"}
 
 
 @contextmanager
 def running(
-    directory: Path, node_id: int, cluster: dict[int, str], shop: Any, archive: Path | None = None
-) -> Iterator[tuple[paxos.SyncNode, str]]:
-    """Yields a node of the service, and the address at which it serves the database. ``shop`` is a class of shop.py."""
+    directory: Path, node_id: int, cluster: dict[int, str], shop: Any, archive: Path | None = None,
+    noted: dict[str, Any] | None = None,
+) -> Iterator[tuple[paxos.SyncNode, str]]:  # fmt: skip
+    """Yields a node of the service, and the address at which it serves the database. ``shop`` is a class of shop.py.
+
+    With ``noted``, the node has only the kinds of those files.
+    """
+    later = {kind: each for kind, each in LATER_KINDS.items() if noted is None or kind in groups_in(noted)}
     with TemporaryDirectory() as folder:  # the path of a socket must be short
         serve = f"unix:{folder}/s"
         with paxos.SyncNode.open(
-            directory, node_id=node_id, cluster=cluster, state_machine=Bank, kinds=KINDS | LATER_KINDS | {"shop": shop},
+            directory, node_id=node_id, cluster=cluster, state_machine=Bank, kinds=KINDS | later | {"shop": shop},
             serve=serve, archive=archive, **OPTIONS,
         ) as node:  # fmt: skip
             try:
@@ -176,6 +204,7 @@ def fill(node: paxos.SyncNode, serve: str, shop: Any) -> dict[str, Any]:
                 for group in (node, *groups.values()):
                     group.admin.checkpoint()
     _fill_holds(node.create_group("holds", kind="holds"))
+    _fill_visits(node.create_group("visits", kind="visits"))
     return noted | {"later groups": [*LATER_KINDS]}
 
 
@@ -185,6 +214,15 @@ def _fill_holds(group: paxos.SyncGroup) -> None:
     wait_until(lambda: group.read(Holds.ends()) == [0, 1, 0], "the end of a hold")
     group.admin.checkpoint()
     Holds.broken.clear()
+
+
+def _fill_visits(group: paxos.SyncGroup) -> None:
+    Visits.broken.add(1099)  # behind the first page
+    group.execute(Visits.add(1100))
+    tables = group.tables(Visits)
+    tables.change(tables.to_insert("visits", 0, 0))  # the backfill begins again
+    wait_until(lambda: group.read(Visits.counts()) == {0, 1}, "a page of the backfill")
+    group.admin.checkpoint()
 
 
 def groups_in(noted: dict[str, Any]) -> list[str]:
@@ -203,6 +241,8 @@ def check(node: paxos.SyncNode, serve: str, shop: Any, noted: dict[str, Any], *,
     def read(kind: str, query: object) -> Any:
         return node.group(kind).read(query, timeout=DEADLINE)
 
+    if "visits" in groups_in(noted):
+        wait_until(lambda: read("visits", Visits.counts()) == {1}, "the rest of the backfill")
     if "holds" in groups_in(noted):
         wait_until(lambda: read("holds", Holds.ends()) == [1, 1, 0], "the end of the hold that was set aside")
     assert read("counter", Counter.total("visits")) == sum(ROUNDS)

@@ -13,7 +13,7 @@ import pytest
 
 from commands import printed
 from compatibility import shop as shops
-from compatibility.service import DEADLINE, ROUNDS, check, groups_in, running
+from compatibility.service import DEADLINE, GROUPS, ROUNDS, check, groups_in, running
 from compatibility.versions import ROLLING, content, spoken, unpack
 from paxos.offline import Recovery, make_cluster, restore, verify, verify_backup
 from paxos.recipes import Counter
@@ -59,7 +59,8 @@ def test_the_directory_is_verified(directory: Path, noted: dict[str, Any]) -> No
     report = verify(directory)
     assert content(directory) == before
     assert report.findings == []
-    assert report.all_checkpoints == len(groups_in(noted)) + 1
+    of_the_purge = len(GROUPS) + 1 if noted.get("purged") else 0
+    assert report.all_checkpoints == len(groups_in(noted)) + 1 + of_the_purge
 
 
 @pytest.mark.parametrize(("store", "shop"), [("kept", "FIRST"), ("deleted", "SECOND")], indirect=["shop"])
@@ -68,7 +69,7 @@ def test_a_node_opens_the_directory(directory: Path, shop: Any, noted: dict[str,
     if store == "deleted":
         (folder,) = directory.glob("group-*/state")
         shutil.rmtree(folder)
-    with running(directory, 1, {1: address()}, shop) as (node, serve):
+    with running(directory, 1, {1: address()}, shop, noted=noted) as (node, serve):
         check(node, serve, shop, noted)
         assert set(causes(node)) <= OF_THE_MACHINE  # so the node has repaired nothing
     assert verify(directory).good
@@ -77,10 +78,10 @@ def test_a_node_opens_the_directory(directory: Path, shop: Any, noted: dict[str,
 @pytest.mark.long
 def test_a_new_node_joins_the_directory(directory: Path, shop: Any, noted: dict[str, Any]) -> None:
     cluster = {1: address(), 2: address()}
-    with running(directory, 1, {1: cluster[1]}, shop) as (old, _):
+    with running(directory, 1, {1: cluster[1]}, shop, noted=noted) as (old, _):
         old.admin.move(1, cluster[1], timeout=DEADLINE)
         old.admin.add(2, cluster[2], timeout=DEADLINE)
-        with running(directory.with_name("2"), 2, cluster, shop) as (new, serve):
+        with running(directory.with_name("2"), 2, cluster, shop, noted=noted) as (new, serve):
             next(members for members in old.admin.memberships() if 2 in members.voters)
             for kind in groups_in(noted):
                 new.admin.set_voters(kind, [1, 2], timeout=DEADLINE)
@@ -90,7 +91,7 @@ def test_a_new_node_joins_the_directory(directory: Path, shop: Any, noted: dict[
 def test_the_directory_is_recovered(directory: Path, shop: Any, noted: dict[str, Any], tmp_path: Path) -> None:
     with Recovery([directory], copies=True) as recovery:
         make_cluster(recovery, tmp_path / "new", [7])
-    with running(tmp_path / "new" / "7", 7, {7: address()}, shop) as (node, serve):
+    with running(tmp_path / "new" / "7", 7, {7: address()}, shop, noted=noted) as (node, serve):
         check(node, serve, shop, noted, restored=True)
 
 
@@ -98,14 +99,14 @@ def test_the_backup_is_verified_and_restored(recorded: Path, shop: Any, noted: d
     info = verify_backup(recorded / "backup.paxos")
     assert (set(info.instances), info.missing) == ({"", *groups_in(noted)}, {})
     restore(recorded / "backup.paxos", to=tmp_path / "new", nodes=[7], copy=False)
-    with running(tmp_path / "new" / "7", 7, {7: address()}, shop) as (node, serve):
+    with running(tmp_path / "new" / "7", 7, {7: address()}, shop, noted=noted) as (node, serve):
         check(node, serve, shop, noted, restored=True)
 
 
 def test_the_archive_is_restored(recorded: Path, shop: Any, noted: dict[str, Any], tmp_path: Path) -> None:
     unpack(recorded / "archive.tar.xz", tmp_path)
     restore(tmp_path / "archive", to=tmp_path / "new", nodes=[7], copy=False)
-    with running(tmp_path / "new" / "7", 7, {7: address()}, shop) as (node, serve):
+    with running(tmp_path / "new" / "7", 7, {7: address()}, shop, noted=noted) as (node, serve):
         check(node, serve, shop, noted, restored=True)
 
 
@@ -114,11 +115,11 @@ def test_a_node_continues_the_archive(
     recorded: Path, directory: Path, shop: Any, noted: dict[str, Any], tmp_path: Path
 ) -> None:
     unpack(recorded / "archive.tar.xz", tmp_path)
-    with running(directory, 1, {1: address()}, shop, tmp_path / "archive") as (node, _):
+    with running(directory, 1, {1: address()}, shop, tmp_path / "archive", noted=noted) as (node, _):
         node.group("counter").execute(Counter.add("later", 3), timeout=DEADLINE)
         wait_until(lambda: node.status().archive_lag == 0, "the archive has all writes")
     restore(tmp_path / "archive", to=tmp_path / "new", nodes=[7], copy=False)
-    with running(tmp_path / "new" / "7", 7, {7: address()}, shop) as (node, serve):
+    with running(tmp_path / "new" / "7", 7, {7: address()}, shop, noted=noted) as (node, serve):
         assert node.group("counter").read(Counter.total("later"), timeout=DEADLINE) == 3
         check(node, serve, shop, noted, restored=True)
 

@@ -77,7 +77,7 @@ def test_this_build_writes_the_recorded_checkpoints_alike(directory: Path, tmp_p
     with shops.loaded(tmp_path / "code", shops.FIRST) as shop, StoppedNode(directory) as node:
         classes: dict[str, Any] = KINDS | {"": Bank, "shop": shop}
         group, store = StoredGroup(node, name), CheckpointStore(folder.files())
-        (manifest,) = group.checkpoints
+        manifest = group.checkpoints[0]  # the newest
         try:
             with replica(classes[name], group, 0) as copy:
                 copy.restore(group.store, manifest)
