@@ -1,6 +1,23 @@
-"""A key-value service with its state in LMDB, after the sample of PhxPaxos. docs/how-to/bytes.md explains it.
+"""A key-value service with its state in LMDB, after the sample of PhxPaxos.
 
+A write names the version of the key that it replaces. A hash of the key chooses one of four groups.
 It needs ``pip install lmdb``. ``python examples/lmdb_kv.py --demo`` runs it on one node for a moment.
+
+For three nodes, save this as node.toml. Run `paxos run node.toml --node-id 1`, and the same with 2 and 3::
+
+    cluster = { 1 = "127.0.0.1:27343", 2 = "127.0.0.1:27344", 3 = "127.0.0.1:27345" }
+    path = "data/{node_id}"
+    kinds = { kv = "lmdb_kv:Store" }
+
+Then call the service::
+
+    import paxos
+    from lmdb_kv import KeyValue
+
+    with paxos.connect_sync([f"unix:data/{node}.sock" for node in (1, 2, 3)]) as client:
+        kv = KeyValue(client)
+        value, version = kv.get(b"tea")
+        print(kv.put(b"tea", b"green", version))
 """
 
 import errno

@@ -1,4 +1,4 @@
-"""Follows docs/how-to/grow.md. Only the addresses, the folders, sudo and systemd are replaced."""
+"""Follows docs/how-to/groups.md. Only the addresses, the folders, sudo and systemd are replaced."""
 
 import os
 import re
@@ -28,7 +28,7 @@ def test_the_template_has_the_settings_of_the_single_unit() -> None:
     single = re.sub(r"( --node-id)?[ -]%i", "", UNIT).replace("nodes.toml", "node.toml")
     assert single.splitlines()[1:] == (TOP / "examples/systemd/paxos.service").read_text().splitlines()[1:]
     folder = re.findall(r"\nStateDirectory=(.*)", UNIT)[0].replace("%i", "{node_id}")
-    assert f'path = "/var/lib/{folder}/' in blocks("grow.md", "toml")[1]
+    assert f'path = "/var/lib/{folder}/' in blocks("groups.md", "toml")[1]
 
 
 @pytest.mark.long
@@ -59,8 +59,8 @@ def test_a_client_of_three_nodes_reaches_the_groups_on_six(tmp_path: Path) -> No
         credentials = {"password": (tmp_path / "password").read_text().strip(), "tls_ca": tmp_path / "certs/ca.crt"}
         return stack.enter_context(paxos.connect_sync(address(machine, "7201"), timeout=DEADLINE, **credentials))
 
-    certify, install, rebalance, shrink = blocks("grow.md", "sh")
-    kinds, shared = blocks("grow.md", "toml")
+    certify, install, rebalance, shrink = blocks("groups.md", "sh")
+    kinds, shared = blocks("groups.md", "toml")
     (tmp_path / "paxos@.service").write_text(UNIT)
     (tmp_path / "bank.py").write_text("from paxos.recipes import Counter as Bank")
     run(blocks("run.md", "sh")[0])

@@ -1,4 +1,4 @@
-"""The programs of docs/how-to/bytes.md do what the page says."""
+"""The programs of docs/how-to/bytes.md, and the examples that it names, do what they say."""
 
 import errno
 import importlib
@@ -8,6 +8,7 @@ import re
 import shutil
 import subprocess
 import sys
+import textwrap
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
@@ -32,6 +33,8 @@ from sql_nodes import environment
 pytestmark = pytest.mark.slow
 
 PAGE = (TOP / "docs/how-to/bytes.md").read_text()
+STORE = (TOP / "examples/lmdb_kv.py").read_text()
+SETTINGS, CALLER = map(textwrap.dedent, re.findall(r"::\n((?:\n|    .*\n)+)", STORE))
 
 
 def block(words: str) -> str:
@@ -49,24 +52,25 @@ def example(monkeypatch: pytest.MonkeyPatch) -> Any:
     return importlib.import_module("lmdb_kv")
 
 
-def test_the_page_shows_the_example() -> None:
-    assert (TOP / "examples/lmdb_kv.py").read_text().endswith('"""\n\n' + block("class Store"))
+def test_the_page_shows_a_part_of_the_example() -> None:
+    methods = textwrap.indent(block("def commit_instance"), "    ").replace("\n\n\n", "\n\n")
+    assert methods in (TOP / "examples/stock.py").read_text()
 
 
 class Service:
-    """The three nodes of the page."""
+    """The three nodes of the docstring of lmdb_kv.py."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.running: dict[int, subprocess.Popen[bytes]] = {}
         self.addresses = [f"unix:{folder}/data/{node}.sock" for node in (1, 2, 3)]
-        (folder / "lmdb_kv.py").write_text(block("class Store"))
+        (folder / "lmdb_kv.py").write_text(STORE)
         # A small log, so that a new node needs checkpoints.
         small = "max_value = 65536\nlog_budget = 2097152\n[tuning]\nsegment_bytes = 131072\nbatch_bytes = 65536\nlog_hold = 0\n"
-        (folder / "node.toml").write_text(on_free_ports(block("lmdb_kv:Store")) + small)
+        (folder / "node.toml").write_text(on_free_ports(SETTINGS) + small)
 
     def start(self, *nodes: int) -> None:
-        command = [sys.executable, "-P", "-m", *re.findall(r"`(paxos run [^`]*) 1`", PAGE)[0].split()]
+        command = [sys.executable, "-P", "-m", *re.findall(r"`(paxos run [^`]*) 1`", STORE)[0].split()]
         for node in nodes:
             self.running[node] = subprocess.Popen(
                 [*command, str(node)], cwd=self.folder, env=environment(), stdout=subprocess.PIPE
@@ -105,7 +109,7 @@ def test_the_service_keeps_each_acknowledged_write(service: Service, example: An
         list(writes)
 
     service.start(1, 2, 3)
-    assert python(service.folder, block("import KeyValue")) == "1\n"
+    assert python(service.folder, CALLER) == "1\n"
     with paxos.connect_sync(service.addresses, timeout=DEADLINE) as client, ThreadPoolExecutor(12) as pool:
         kv = example.KeyValue(client)
         for nodes in (1,), (2,), (1, 2, 3):
@@ -233,7 +237,7 @@ stop.append(True)
 @pytest.mark.long
 @pytest.mark.processes
 def test_the_class_in_cython_compiles_and_releases_the_gil(tmp_path: Path) -> None:
-    (tmp_path / "histogram.pyx").write_text(block("class Histogram"))
-    program, *arguments = re.findall(r"`(cythonize [^`]*)`", PAGE)[0].split()
+    source = Path(shutil.copy(TOP / "examples/histogram.pyx", tmp_path)).read_text()
+    program, *arguments = re.findall(r"`(cythonize [^`]*)`", source)[0].split()
     subprocess.run([Path(sys.executable).with_name(program), *arguments], cwd=tmp_path, check=True)
     assert python(tmp_path, on_free_ports(USE_HISTOGRAM)) == "4\n8\n"

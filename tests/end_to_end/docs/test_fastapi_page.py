@@ -26,7 +26,8 @@ from sources import TOP
 pytestmark = pytest.mark.slow
 
 PAGE = "docs/how-to/fastapi.md"
-_, ACCOUNTS, APP, DEVELOP, SIGN_UP, TESTS, PRODUCTION = (each.code for each in parse((TOP / PAGE).read_text(), PAGE))
+_, DEVELOP, SIGN_UP, *PARTS, TESTS, PRODUCTION = (each.code for each in parse((TOP / PAGE).read_text(), PAGE))
+ACCOUNTS, APP = ((TOP / "examples/signup" / name).read_text() for name in ("accounts.py", "app.py"))
 TUTORIAL, RUN = "docs/tutorial.md", "docs/how-to/run.md"
 DEADLINE = 90
 
@@ -95,8 +96,8 @@ def wait_for(condition: Callable[[], object], what: str) -> None:
     asyncio.run(until(condition, what, DEADLINE))
 
 
-def test_the_page_shows_the_files_of_the_example() -> None:
-    assert [(TOP / "examples/signup" / name).read_text() for name in ("accounts.py", "app.py")] == [ACCOUNTS, APP]
+def test_the_page_shows_parts_of_the_example() -> None:
+    assert [part in APP for part in PARTS] == [True] * 3
 
 
 @pytest.mark.processes
