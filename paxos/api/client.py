@@ -21,7 +21,7 @@ from paxos.api.opening import Opening
 from paxos.api.waiting import LoopWaiter, ThreadAnswer
 from paxos.config import check_function
 from paxos.errors import NodeClosed
-from paxos.group.tasks.completion import Completion, complete_with
+from paxos.group.tasks.completion import Completion, Then, complete_with
 from paxos.remote.client import writes
 from paxos.remote.client._session import Call
 from paxos.remote.client.failures import Kind
@@ -208,7 +208,8 @@ class _ClientThread:
 
     def begin(self, call: Call) -> None:
         made = self._own()
-        is_blocking_read = type(call.completion) is ThreadAnswer and call.kind is Kind.QUERY
+        done = call.completion.passes_to if type(call.completion) is Then and len(call.forms) == 1 else call.completion
+        is_blocking_read = type(done) is ThreadAnswer and call.kind is Kind.QUERY
         if not (is_blocking_read and made.direct.begin(call)):
             made.begin(call)
 

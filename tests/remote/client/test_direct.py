@@ -110,6 +110,7 @@ def test_usual_calls_need_no_other_thread(tmp_path: Path, secure: bool) -> None:
             assert [client.execute(Counter.add("a", 1), key=key) for key in (None, "k", "k", None)] == [1, 2, 2, 3]
             assert client.read(Counter.total("a")) == 3
             assert client.read(Counter.total("a").data)
+            assert client.tables(Counter).count("_totals") == 2
         node._server.budgets.connections.resize(8)
         with pytest.raises(paxos.PaxosError, match="crowded=True"):
             direct.Line(line._link, line.beside, print).connect().send(None)
