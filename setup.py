@@ -171,7 +171,7 @@ class BuildPy(build_py):
 
     PAGES = (
         "tutorial.md", "how-to/*.md", "explanation/reads-and-time.md",
-        "reference/metrics.md", "reference/options.md", "reference/redis-commands.md", "reference/typed-classes.md",
+        "reference/metrics.md", "reference/options.md", "reference/typed-classes.md",
     )  # fmt: skip
 
     def run(self) -> None:

@@ -323,7 +323,7 @@ class Admin(_Admin):
         """Sets how many voters a new group gets. The cluster records the number, and :meth:`rebalance` applies it to old groups.
 
         A node serves only the groups that it holds, so call them through :func:`paxos.connect`. The first group, databases and
-        the Redis service stay on all nodes. You may repeat the call. See ``paxos help grow``.
+        the Redis service stay on all nodes. You may repeat the call. See ``paxos help groups``.
 
         :param replicas: 3 survives the loss of one node, and 5 of two. None: all voters of the cluster, which is the default.
         :raises ConfigError: the number is not valid, or the cluster has fewer voters.

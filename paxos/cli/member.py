@@ -301,7 +301,7 @@ def rebalance(
     """Spread the groups evenly over the zones and nodes. Shows its plan, asks, and moves a few groups at a time.
 
     All groups take writes meanwhile. You may interrupt the command, and repeat it. It refuses while a member is down, or a
-    deployment is open. Across machines, each voter needs serve at a TCP address. See `paxos help grow`.
+    deployment is open. Across machines, each voter needs serve at a TCP address. See `paxos help groups`.
     """
 
     async def show_plan(client: Operator) -> RebalancePlan:

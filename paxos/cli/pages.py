@@ -20,7 +20,7 @@ _DOCS: Final = _PACKAGE / "pages" if (_PACKAGE / "pages").is_dir() else _PACKAGE
 #: setup.py copies these files from ``docs`` into the folder ``pages`` of a wheel.
 _PAGES: Final = (
     "tutorial.md", "how-to/*.md", "explanation/reads-and-time.md",
-    "reference/metrics.md", "reference/options.md", "reference/redis-commands.md", "reference/typed-classes.md",
+    "reference/metrics.md", "reference/options.md", "reference/typed-classes.md",
 )  # fmt: skip
 _RENAMED: Final = {_DOCS / "reference/metrics.md": "list-of-metrics"}  # a guide has the name "metrics"
 _COMMENT: Final = re.compile(r"^<!--.*?-->\n", re.MULTILINE | re.DOTALL)

@@ -16,7 +16,7 @@ _PORT: Final = Port(
     tls="redis.tls",
     client_ca="redis.client_ca",
     page="`paxos help redis`",
-    commands_page="`paxos help redis-commands`",
+    commands_page="`paxos help redis`",
     lacking=LACKING | LACKING_SUBCOMMANDS,
 )
 

@@ -448,7 +448,7 @@ def _fatal_zones(groups: Groups, facts: dict[int, Facts]) -> Iterator[Problem]:
     if len(spread) >= ENOUGH_VOTERS and (zone := placement.fatal_zone(voters, voters, ENOUGH_VOTERS)):
         yield Problem(
             f"the loss of zone {printable(zone)} would stop the cluster, because at least half of all voters are there",
-            "Add nodes in other zones, or remove nodes of this one; see `paxos help grow`",
+            "Add nodes in other zones, or remove nodes of this one; see `paxos help groups`",
         )
 
     @functools.cache

@@ -129,7 +129,7 @@ def _mistakes_in(owner: type) -> Iterator[str]:
         for name in [each for each in _OWN_STORAGE if each in vars(base)]:
             yield (
                 f"{base.__name__} defines {name}(), but the library stores the state of a paxos.Replicated. Remove or rename "
-                "it. To store a state yourself, derive the class from paxos.StateMachine; see `paxos help snapshots`"
+                "it. To store a state yourself, derive the class from paxos.StateMachine; see `paxos help bytes`"
             )
         if vars(base).get("__slots__"):
             yield f"{owner.__name__} must be an ordinary class: no pydantic model, and no class with slots"
