@@ -23,6 +23,7 @@ FOR_TYPED = {
     "paxos.alarm.is_from_handler",
     "paxos.alarm.is_from_signal",
     "paxos.logger.NODE_ID",
+    "paxos.logger.logger",  # for a hook that fails, also in a client
     "paxos.status.Leader",
     "paxos.status.UnusedData",
     "paxos.node.release.__version__",  # a client runs queries only with the release of its node
