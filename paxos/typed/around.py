@@ -36,7 +36,7 @@ def around[F: Callable[[Any, str, dict[str, str]], Iterator[object] | AbstractCo
 def observer_of(owner: type) -> Callable[..., Observation] | None:
     """Returns what begins the hooks of a class, or None. A subclass replaces a hook by its name, but another mixin does not."""
     hooks = [
-        method._paxos_hook
+        vars(method)["_paxos_hook"]
         for base in owner.__mro__
         for name, method in vars(base).items()
         if inspect.isfunction(method) and hasattr(method, "_paxos_hook")

@@ -120,7 +120,7 @@ def test_each_way_to_call_takes_the_context_once(node: int, at_client: bool) -> 
         first = await sim.connect(node, context=numbering()) if at_client else sim.node(node)
         for group in first, await first.create_group("a", kind="bank"), first.group("a"):
             await group.execute(Bank.add(1))
-            await group.execute_many(iter([Bank.add(1), Bank.add_twice()]))  # type: ignore[call-overload]
+            await group.execute_many(iter([Bank.add(1), Bank.add_twice()]))
             await group.propose(Bank.add(amount=1, note=")"))
             await group.propose_many([Bank.add(1)] * 2)
             await group.read(Bank.balance())
@@ -236,9 +236,9 @@ def test_a_bad_context_sends_nothing() -> None:
         assert await sim.node(1).read(Bank.balance()) == 0
         for function in {"a": "b"}, story:
             with pytest.raises(paxos.ConfigError, match="context="):
-                await sim.connect(context=function)  # type: ignore[arg-type]
+                await sim.connect(context=function)
             with pytest.raises(paxos.ConfigError, match="context="):
-                paxos.Options(context=function)  # type: ignore[arg-type]
+                paxos.Options(context=function)
 
     play(story)
 
@@ -367,8 +367,8 @@ def test_the_hooks_of_all_bases_nest_and_a_subclass_replaces_one() -> None:
             with noting("second"):
                 yield
 
-    class Both(First, Second, Bank):  # type: ignore[misc]
-        record = None  # type: ignore[assignment]
+    class Both(First, Second, Bank):
+        record = None
 
         @paxos.command
         def innermost(self) -> str:
@@ -386,4 +386,4 @@ def test_a_wrong_hook_is_refused_at_its_definition() -> None:
 
     for method in waits, lambda name, context: None, Plain.__dict__["add"], print:
         with pytest.raises(TypeError, match="around"):
-            paxos.around(method)  # type: ignore[type-var]
+            paxos.around(method)

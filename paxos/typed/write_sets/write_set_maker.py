@@ -30,6 +30,7 @@ from paxos.group.system.machines import ValueBlocked
 from paxos.group.system.recorded_schemas import RecordedSchemas
 from paxos.group.system.records import ASK_TIME, CALLS_ID, SYSTEM_ID, WRITE_SET_ID_BYTES, Calls, KeyedCalls, SchemaStep
 from paxos.group.system.timers import how_to_resume
+from paxos.machine.calls import MOST_CONTEXT_BYTES
 from paxos.machine.statemachine import urgent_calls
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.engine._timeline import times_after
@@ -55,7 +56,7 @@ QUIET_NS: Final = 60 * 10**9
 ANSWER_NS: Final = 2 * 10**9
 #: The leader recognises the rests of so many split batches, each by the last bytes of its first call.
 MOST_SPLIT_BATCHES: Final = 16
-TAIL_BYTES: Final = 64
+TAIL_BYTES: Final = 64 + MOST_CONTEXT_BYTES  # the calls of many batches may end with the same context
 #: The time limit of that request, and the longest pause after its failure, in seconds. A node may start with thousands of groups.
 ASK_SECONDS: Final = 30.0
 #: Linearizable reads wait for it for at most so many seconds.
