@@ -2,6 +2,7 @@
 
 When a read begins, the checker notes the newest state that any node has applied. A caller may have seen that state. So a read
 that uses an older version must have the result that this state gives. Nodes publish versions late, and often share anew.
+Meanwhile, :mod:`simulation.watchers` watches the same queries.
 """
 
 import asyncio
@@ -22,6 +23,7 @@ from simulation.callers import FIRST, PART_BYTES, SERVED_WITHIN_SECONDS, Callers
 from simulation.leases import lease_of
 from simulation.local_reader import LocalReader, Sharer, Version, answer_of, version_of
 from simulation.scene import PASSING
+from simulation.watchers import Watchers
 
 __all__ = ["Item", "LocalReads", "ReadsCluster", "Store"]
 
@@ -54,12 +56,13 @@ class Store(Replicated):
     motto: int = 0
 
     @command
-    def put(self, key: int, colour: int | None, padding: int = 0) -> None:
+    def put(self, key: int, colour: int | None, padding: int = 0) -> int:
         self.writes += 1
         if colour is None:
             self.items.pop(key, None)
         else:
             self.items[key] = Item(colour, bytes(padding))
+        return self.writes
 
     @command
     def clear(self) -> None:
@@ -78,6 +81,10 @@ class Store(Replicated):
     @query
     def item(self, key: int) -> Item:
         return self.items[key]
+
+    @query
+    def written(self) -> int:
+        return self.writes
 
     @query
     def has(self, key: int) -> bool:
@@ -142,6 +149,8 @@ class LocalReads:
         if self._leases is not None:
             self._leases.begin(sim.cluster, sim.seconds, callers.changing)
         sharing = [callers.start(callers.at_nodes, self._share(replica)) for replica in sim.cluster.replicas]
+        watched = [Store.item(1), Store.between(3, 6, False), Store.coloured(1), Store.size(True), Store.early_visits()]
+        self._watchers = watchers = Watchers(callers, self._group, [Store.written(), *sim.random.sample(watched, 2)])
         await asyncio.gather(callers.end_faults(), callers.upset_leaders(), self._operate())
         sim.heal()
         sim.cluster.world.picky({})
@@ -152,6 +161,11 @@ class LocalReads:
                     if sim.now > sim.seconds + SERVED_WITHIN_SECONDS:
                         raise Violation(f"node {replica.id} allows no local read after the last fault")
                     await asyncio.sleep(0.3)
+            await watchers.check()
+            last = Store.put(1, 1)
+            await callers.repeat("execute()", lambda: callers.handle(callers.at_nodes, self._group).execute(last))
+            await watchers.check()
+        watchers.stop()
         for task in sharing:
             task.cancel()
         await callers.finish()
@@ -202,7 +216,8 @@ class LocalReads:
             [20, 1, 1, 3, 3],
         )[0]
         with suppress(*PASSING):
-            await self._callers.handle(self._callers.at_nodes, self._group).execute(write, timeout=0.5)
+            count = await self._callers.handle(self._callers.at_nodes, self._group).execute(write, timeout=0.5)
+            self._watchers.counted = max(self._watchers.counted, count or 0)
             self.hits["answered"] += 1
         queries = related, self._query(dice.randrange(KEYS))
         await asyncio.gather(*(self._read(dice.choice([*self._readers] or [0]), each) for each in queries))

@@ -289,16 +289,23 @@ def test_a_watch_leaves_a_node_that_is_cut_off() -> None:
 
 
 def test_a_watch_sees_a_checkpoint_that_its_node_restores() -> None:
+    """The node is away too briefly to release its polls for that reason."""
+
     async def story(sim: SimCluster) -> None:
-        screen = Screen(sim.node(1).watch(Shop.colour(7)))
+        leader = sim.leader()
+        assert leader is not None
+        away = (await leader.status()).node_id % 3 + 1
+        others = [each for each in (1, 2, 3) if each != away]
+        screen = Screen(sim.node(away).watch(Shop.colour(7)))
         await asyncio.sleep(2)
-        sim.partition([1], [2, 3])
-        await sim.node(2).execute(Shop.put(7, 1))
-        while not all([(await sim.node(each).status()).first_instance > 20 for each in (2, 3)]):
-            await sim.node(2).execute(Shop.note("x" * 1000, sim.random.randrange(99)))
+        sim.partition([away], others)
+        await leader.execute(Shop.put(7, 1))
+        needed = (await leader.status()).chosen
+        while not all([(await sim.node(each).status()).first_instance > needed for each in others]):
+            await leader.execute(Shop.note("x" * 1000, sim.random.randrange(99)))
         sim.heal()
-        await asyncio.sleep(10)
-        await sim.node(2).execute(Shop.put(7, 2))
+        await asyncio.sleep(5)
+        await leader.execute(Shop.put(7, 2))
         await asyncio.sleep(1)
         assert screen.answers == [None, 1, 2]
 
