@@ -370,7 +370,7 @@ class Group(Unpicklable):
             change never causes a timeout.
         :param machine: the id of the state machine; see :meth:`execute`.
         :raises NotAvailable: no node could answer for ``timeout`` seconds. You may go on with the same watch.
-        :raises Overloaded: a client waits for more than about 20,000 watches, or its user has too much memory at the node.
+        :raises Overloaded: the client already waits for about 20,000 watches, or its user has too much memory at the node.
         :raises UnknownGroup: the group was dropped.
         """
         from paxos.api.watches import QueryWatch, SyncQueryWatch  # lazy: a node of bytes has no watches

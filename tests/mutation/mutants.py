@@ -51,6 +51,7 @@ from mutation.mutants_state import STATE
 from mutation.mutants_tables import TABLES
 from mutation.mutants_tls import TLS
 from mutation.mutants_vfs import VFS
+from mutation.mutants_watches import WATCHES
 
 __all__ = ["FIRST_OF_EACH_RULE", "MUTANTS", "Mutant"]
 
@@ -743,6 +744,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     # -- rule 20: reads
     *READING,
     *LOCAL_READS,
+    *WATCHES,
     # -- rules 33 and 34: skipped values
     *SKIPS,
     *AGREED,

@@ -38,6 +38,9 @@ if TYPE_CHECKING:  # the tools import this module, and need no running group
 class Extension(Protocol):
     """The module :mod:`paxos.typed.extension`."""
 
+    #: The class that tells which watched queries a write set touches; see :mod:`paxos.node.watches`.
+    QueryTracker: Any
+
     @property
     def replication_class(self) -> type[Replication]: ...
     def schema_of(self, machines: Mapping[int, StateMachine]) -> OwnSchema | None: ...
