@@ -62,6 +62,9 @@ def merge_timers(cls: Any) -> None:
         return
     if isinstance(inspect.getattr_static(cls, "wake"), Declaration):
         raise TypeError(f"{cls.__name__}.wake: a class with an Expiry has a method wake(). Use another name")
+    for each in timers:  # the node would check only the merged methods
+        if each.wake is StateMachine.wake or any(map(inspect.iscoroutinefunction, each[1:])):
+            raise TypeError(f"{each.base.__name__} needs both wake_at() and wake() for its timer, and no `async def`")
 
     def wake_at(self: StateMachine) -> float | None:
         times = [at for each in _without_node(self) for _, at in islice(each.after(b""), 1)]

@@ -74,7 +74,7 @@ def expiring_rows_of(machine: Any) -> Iterator[ExpiringRows]:
 def _with_none(row: Any, field: str) -> object:
     """Returns a copy of a row with None in a field. The row may be frozen, and its constructor may compute other fields."""
     if isinstance(row, tuple):
-        return copy.replace(row, **{field: None})
+        return row._replace(**{field: None})  # type: ignore[attr-defined]
     if type(row) is dict:
         return row | {field: None}
     object.__setattr__(row := copy.copy(row), field, None)

@@ -73,7 +73,6 @@ FOR_TYPED = {
 
 FOR_RECIPES = {
     "_paxos_maintenance",  # the timer of this class only frees what has expired, so it also runs in a paused group
-    "_paxos_timers",  # the timers of these bases go on after an exception in the timer of the whole class
     "_paxos_urgent",  # these commands renew or end a lease, so load does not refuse them
     "_paxos_unordered",  # these commands pass no lease on, so they do not wait for cancelled writes
     # annotations on each Python
@@ -94,9 +93,6 @@ FOR_RECIPES = {
     "paxos.typed.tables.stored.copy_for",
     "paxos.typed._calls.ANSWERING",
     "paxos.typed.tables._transaction.store_of",  # to pass over a job that only another release can read
-    # to merge a timer at a date with those of the recipes
-    "paxos.group.system.timers.steady_wake_at",
-    "paxos.group.system.timers.NEVER_SECONDS",
     "paxos.machine.context.logged_steady",  # a time that no failover takes back
     "paxos.typed.codec.texts.brief",  # a short text for any value
     "paxos.syscalls",  # system calls on Linux and macOS

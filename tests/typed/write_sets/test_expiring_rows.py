@@ -198,6 +198,7 @@ def _takes_nothing(self: object) -> None: ...
         ({"end": _takes_nothing}, "calls 'end'"),
         ({"twin": paxos.Expiry("rows", "until")}, "same field"),
         ({"wake": paxos.command(_takes_nothing)}, "Use another name"),
+        ({"wake_at": _takes_nothing, "wake": _awaits}, "async def"),
     ],
 )
 def test_a_mistake_is_refused_when_the_class_is_defined(body: dict[str, Any], text: str) -> None:
