@@ -286,7 +286,7 @@ class Options:
     repeated hand-overs. 0: this node votes, but never becomes the leader. A newer typed class counts before the priority."""
     zone: str | None = None
     """The name that this node shares with the nodes that may fail together with it, such as a rack or a data centre. The cluster
-    puts the voters of a group into different zones. Default: the host of its address in ``cluster``. See ``paxos help groups``."""
+    puts the voters of a group into different zones. Default: its host in ``cluster``. See ``paxos help groups``."""
     build: str | None = None
     """The name of the code that this node runs, such as a version or a commit. ``paxos status`` and a metric show it. A client
     runs queries itself only if its ``PAXOS_BUILD`` is the same. Default: a hash of the source files of the state machines,
