@@ -1,7 +1,7 @@
 """Tells a node which watched queries a write set touches (rule 102). :mod:`paxos.node.watches` decides when they run."""
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, cast
 
 from paxos.group.system.records import WriteSet
 from paxos.machine.context import QueryContext, attach, context_of
@@ -9,13 +9,14 @@ from paxos.node.cluster.extension import GroupHost
 from paxos.typed.tables._journal import split_changes
 from paxos.typed.tables._tracker import Readers, Tracker
 from paxos.typed.tables.tracking import track
+from paxos.typed.write_sets._write_set_applier import WriteSetApplier
 
 
 class QueryTracker:
     """Follows one state machine, in its present layout. It calls ``touched(reader)`` at most once for each run."""
 
     def __init__(self, host: GroupHost, maker: Any, id_: int, touched: Callable[[Any], object]) -> None:
-        self._write_sets: Any = host.replication
+        self._write_sets = cast("WriteSetApplier", host.replication)
         self._id, self._touched, self._machine = id_, touched, host.agreed.machines[id_]
         self._state = self._write_sets.states[id_]
         self._layout_changes = self._state.layout_changes
@@ -28,7 +29,7 @@ class QueryTracker:
     @property
     def is_outdated(self) -> bool:
         """Whether a new layout or a restore has replaced the rows. No write set names their keys."""
-        return bool(self._state.layout_changes != self._layout_changes)
+        return self._state.layout_changes != self._layout_changes
 
     def run(self, reader: object, query: bytes) -> tuple[Any, bool]:
         """Returns the outcome of a query, and whether it has read the time or another fact of ``self.paxos``."""

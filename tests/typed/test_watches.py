@@ -224,6 +224,35 @@ def test_the_node_forgets_a_watch_that_has_ended(place: str, end: str) -> None:
     play(story)
 
 
+@dataclass
+class Hold:
+    until: float
+
+
+class Holds(Replicated):
+    holds: Table[int, Hold]
+    ends = paxos.Expiry("holds", "until")
+
+    @command
+    def hold(self, seconds: float) -> None:
+        self.holds[1] = Hold(self.paxos.steady + seconds)
+
+    @query
+    def count(self) -> int:
+        return len(self.holds)
+
+
+def test_a_watch_sees_a_row_expire() -> None:
+    async def story(sim: SimCluster) -> None:
+        group = await (await sim.connect()).create_group("g", kind="holds")
+        await group.execute(Holds.hold(5))
+        screen = Screen(group.watch(Holds.count()))
+        await asyncio.sleep(6)
+        assert screen.answers == [1, 0]
+
+    play(story, kinds={"holds": Holds})
+
+
 def test_equal_watches_share_their_runs() -> None:
     async def story(sim: SimCluster) -> None:
         callers = [sim.node(1), await sim.connect(1), await sim.connect(1)]

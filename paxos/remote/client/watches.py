@@ -1,6 +1,5 @@
 """Sends the polls of watched queries. They are a form of READ, because an older node would hang up after an unknown call."""
 
-from collections.abc import Sequence
 from typing import Any
 
 from paxos.errors import ConfigError, NotAvailable, VersionRefused
@@ -8,7 +7,7 @@ from paxos.group.tasks.completion import NOBODY, Completion, complete, complete_
 from paxos.group.tasks.subscriptions import WATCH_HOLD_SECONDS
 from paxos.remote.client._session import Call
 from paxos.remote.client.failures import Kind
-from paxos.remote.client.handles import TargetGroup
+from paxos.remote.client.handles import Arg, TargetGroup
 from paxos.remote.client.link import ClientLink
 from paxos.remote.rpc.rpcs import BAD_REPLY
 
@@ -17,7 +16,7 @@ class RemotePoll:
     """One poll, and the completion of its call. ``target`` has the machine and the class. Use it in the link's loop."""
 
     def __init__(
-        self, done: Completion, group: TargetGroup, target: Sequence[object], query: Any, known: bytes, timeout: float
+        self, done: Completion, group: TargetGroup, target: tuple[Arg, str], query: Any, known: bytes, timeout: float
     ) -> None:
         self._done, self.done = done, done.done
         self._group, self._target, self._query, self._known, self._timeout = group, target, query, known, timeout
@@ -46,7 +45,7 @@ class RemotePoll:
         if call is not None and type(error) is ConfigError and str(error).startswith("consistency="):
             self._old_nodes += 1
             if self._old_nodes < router.count_nodes(call):
-                router.note_refusal(call.session, call, error)  # type: ignore[arg-type]
+                router.note_refusal(call.session, call, error)
                 self.send(self._link, self._done)
                 return
             error = VersionRefused("watch() needs a node with paxos 0.5 or later, but this client has found none")
