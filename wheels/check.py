@@ -68,7 +68,7 @@ def main(folder: str) -> None:
     check_database(folder)
     command = Path(sys.executable).with_name("paxos")
     assert subprocess.check_output([command, "help", "repair"], cwd=folder).startswith(b"# Repair")
-    for page, text in ("tutorial", b"(`paxos help "), ("typed-classes", b"Table"), ("list-of-metrics", b"paxos_ready"):
+    for page, text in ("tutorial", b"(`paxos help "), ("typed-classes", b"Table"), ("metrics", b"paxos_ready"):
         assert text in subprocess.check_output([command, "help", page], cwd=folder), page
     if sys.argv[1:] == ["--without-extras"]:
         secret = os.urandom(32)

@@ -107,7 +107,7 @@ def state(
     """Print the state of a group as JSON, or a PART of it. PART names attributes, keys and indexes, one after the other.
 
     This command builds its own copy of the state, from a checkpoint and the log. It changes nothing. At a running node, the
-    user needs the right +backup. See `paxos help inspect`.
+    user needs the right +backup. See `paxos help your-data`.
     """
     report, results_revision = Rehearsal(group), revision_of(results_revision)
     try:
@@ -307,7 +307,7 @@ def history_(
 
     Each line has the instance and the position in it, the time, and the command. For a typed class, its outcome and the rows that
     it has changed follow. That needs no --app. For bytes, the log has only the value, and not its result. This command changes
-    nothing. At a running node, the user needs the right +backup. See `paxos help inspect`.
+    nothing. At a running node, the user needs the right +backup. See `paxos help your-data`.
     """
     first = first or 0
     count = unknown = 0  # the printed lines, and the SQL writes in which --text cannot search all statements

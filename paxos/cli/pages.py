@@ -22,7 +22,6 @@ _PAGES: Final = (
     "tutorial.md", "how-to/*.md", "explanation/reads-and-time.md",
     "reference/metrics.md", "reference/options.md", "reference/typed-classes.md",
 )  # fmt: skip
-_RENAMED: Final = {_DOCS / "reference/metrics.md": "list-of-metrics"}  # a guide has the name "metrics"
 _COMMENT: Final = re.compile(r"^<!--.*?-->\n", re.MULTILINE | re.DOTALL)
 #: A block that Sphinx fills on the website.
 _DIRECTIVE: Final = re.compile(r"^```\{([\w-]+)\} ?(\w*)\n.*?^```", re.MULTILINE | re.DOTALL)
@@ -33,7 +32,7 @@ _CODE_OR_LINK: Final = re.compile(
 
 def paths() -> dict[str, Path]:
     """Returns the files of the pages by their names."""
-    return dict(sorted((_RENAMED.get(path, path.stem), path) for pattern in _PAGES for path in _DOCS.glob(pattern)))
+    return dict(sorted((path.stem, path) for pattern in _PAGES for path in _DOCS.glob(pattern)))
 
 
 def listing() -> str:

@@ -138,6 +138,15 @@ def command(settings: RunSettings, until_stdin_ends: bool) -> None:
 
     FILE has the settings in TOML, under the names that Node.open has. A variable such as PAXOS_NODE_ID replaces a setting of
     the file, and a flag replaces both. See `paxos help run` and `paxos help options`.
+
+    \b
+    Exit status:
+      0   stopped by a signal, or removed from the cluster
+      1   the node cannot start or continue, as when its port is in use
+      2   a setting is wrong, or your class cannot be imported
+      70  an invariant is broken; see `paxos help repair`, also for 74 and 75
+      74  a write to the log has failed
+      75  a call has blocked the node for exit_after_stuck
     """
     if not (settings.state_machine or settings.kinds or settings.redis or settings.databases is not None):
         raise click.UsageError("there is nothing to run: give state_machine (--app), kinds, databases or redis.bind")

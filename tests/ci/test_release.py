@@ -371,4 +371,4 @@ def test_each_page_of_the_help_has_a_name_of_its_own_and_is_in_the_wheel() -> No
     in_setup = re.search(r"(?s)    PAGES = (\(.*?\))", (TOP / "setup.py").read_text())
     copied = [path for pattern in ast.literal_eval(in_setup[1]) for path in (TOP / "docs").glob(pattern)]
     assert sorted(copied) == sorted(pages.paths().values())
-    assert {"tutorial", "typed-classes", "metrics", "list-of-metrics"} <= pages.paths().keys()
+    assert {"tutorial", "typed-classes", "metrics"} <= pages.paths().keys()

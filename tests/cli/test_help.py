@@ -105,4 +105,4 @@ def test_a_link_names_its_place(link: str, shown: str, tmp_path: Path, monkeypat
 
 
 def test_the_list_of_metrics_needs_no_extra() -> None:
-    assert "- `paxos_ready` (gauge): 1 if the node can serve" in without_extras("help", "list-of-metrics").stdout
+    assert "- `paxos_ready` (gauge): 1 if the node can serve" in without_extras("help", "metrics").stdout

@@ -1,1 +1,1 @@
-"""The files of ``paxos export`` and ``paxos import``. docs/reference/export-format.md describes them."""
+"""The files of ``paxos export`` and ``paxos import``. docs/internals/value-format.md describes them."""

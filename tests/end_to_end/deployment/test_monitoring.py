@@ -66,13 +66,13 @@ class Numbers(paxos.StateMachine):
 
 
 def test_each_alert_has_instructions() -> None:
-    assert re.findall(r"^### (Paxos\w+)$", (TOP / "docs/how-to/metrics.md").read_text(), re.MULTILINE) == list(RULES)
+    assert [name for name, rule in RULES.items() if not rule["annotations"].get("description")] == []
 
 
 def test_files_and_pages_name_only_metrics_that_exist() -> None:
     for path in [
         *FOLDER.iterdir(),
-        *[TOP / f"docs/how-to/{name}.md" for name in ("deploy", "metrics", "monitor")],
+        *[TOP / f"docs/how-to/{name}.md" for name in ("deploy", "monitor")],
     ]:
         named = set(re.findall(r"\bpaxos_(\w+?)(?:_bucket|_sum|_count)?\b", path.read_text()))
         assert named <= {*OF_NODE, *OF_GROUP}, path

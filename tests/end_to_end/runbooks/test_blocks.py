@@ -21,7 +21,7 @@ def test_each_block_runs_somewhere() -> None:
     quotes = [each.args[0] for each in calls if getattr(each.func, "id", "") in ("block", "fill_in")]
     in_story = {blocks.find(each.value) for each in quotes if isinstance(each, ast.Constant)}
     in_test_undo = blocks.find("Seats.book")
-    assert 'blocks("In a class")[1]' in (TOP / in_test_undo.reason.removesuffix(" runs it")).read_text()
+    assert 'blocks("I have deleted something")[1]' in (TOP / in_test_undo.reason.removesuffix(" runs it")).read_text()
     in_test_fastapi_page = blocks.find("uvicorn")
     assert 'guide_block("uvicorn", RUN)' in (TOP / in_test_fastapi_page.reason.removesuffix(" runs it")).read_text()
     in_test_docs = {each for each in blocks.ALL if each.reason is None and each.language in ("sh", "python")}

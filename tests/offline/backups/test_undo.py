@@ -60,7 +60,7 @@ def lose_and_copy(node: paxos.SyncNode, path: Path) -> None:
 def test_a_class_gets_its_rows_back_without_kinds(tmp_path: Path) -> None:
     with opened(tmp_path) as node:
         lose_and_copy(node, tmp_path)
-        exec(blocks("In a class")[1], {"client": node, "Seats": Seats})
+        exec(blocks("I have deleted something")[1], {"client": node, "Seats": Seats})
         node.admin.backup(tmp_path / "after")
         with pytest.raises(paxos.ConfigError):
             node.create_group("empty", kind="")
