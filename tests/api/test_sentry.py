@@ -91,7 +91,7 @@ def run(program, folder):
 
 
 def test_the_hooks_of_the_guide_make_spans_and_reports(tmp_path):
-    blocks = parse((TOP / "docs/how-to/metrics.md").read_text(), "metrics.md")
+    blocks = parse((TOP / "docs/how-to/monitor.md").read_text(), "monitor.md")
     ran = run(next(block.code for block in blocks if "paxos.around" in block.code) + TRACED, tmp_path)
     assert ran.stdout.splitlines() == [
         "10",
