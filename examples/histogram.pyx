@@ -1,6 +1,7 @@
 """A state machine of bytes in Cython. It releases the GIL, so several groups compute on several cores.
 
-After `pip install cython setuptools`, `cythonize -i -3 histogram.pyx` compiles it. A node then takes histogram.Histogram like any class.
+After `pip install cython setuptools`, `cythonize -i -3 histogram.pyx` compiles it.
+A node then takes histogram.Histogram like any class.
 """
 
 import struct
