@@ -307,6 +307,9 @@ class Admin(_Admin):
         leave. From now on the cluster keeps this number of voters, if it has enough nodes. The group is then pinned:
         :meth:`rebalance` leaves it where it is. You may repeat the call.
 
+        Writes in flight at an old voter that lags may end with ``OutcomeUnknown``, but a client's ``execute`` gets its result
+        from another node. An old voter frees the disk space of the group only if its state machine has ``snapshot``.
+
         :param voters: voters of the cluster that know the kind of the group. None: all voters, including those added later.
         :raises ConfigError: the voters are not valid.
         :raises UnknownGroup: there is no group with this name.

@@ -650,7 +650,9 @@ class AsyncLock(_AnyLock):
     asynchronous generator is not cancelled, because its task may be in other code. That block raises ``LockLost`` on exit.
 
     A stalled process cannot cancel anything. So send the token with each request, and let the receiver refuse
-    any token that is lower than the highest token it has seen.
+    any token that is lower than the highest token it has seen. The lease also runs while the holder's machine sleeps.
+
+    ``paxos inspect state`` shows the processes of all holders and waiters, in the table ``_paxos_processes``.
     """
 
     def __init__(self, terms: _Terms) -> None:
