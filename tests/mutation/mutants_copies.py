@@ -59,7 +59,7 @@ COPIES: Final[tuple[Mutant, ...]] = (
         "pinned-state-is-deleted",
         "61: a drop deletes the files that a function still copies",
         "node/cluster/groups.py:_close",
-        "self._files.wait_for(group.id, marked)",
+        "self.files.wait_for(group.id, marked)",
         "pass",
         hunt="test group/checkpoints/test_copies.py::test_a_drop_closes_the_files_only_after_the_function",
     ),
