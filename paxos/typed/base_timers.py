@@ -15,6 +15,7 @@ from paxos.typed.methods import Declaration
 from paxos.typed.tables._transaction import TRANSACTIONS
 from paxos.typed.tables.expiring_rows import ExpiringRows, expiring_rows_of
 from paxos.typed.tables.index import expiries_of
+from paxos.typed.tables.recorded_backfills import backfills_of
 
 
 class Timer(NamedTuple):
@@ -58,10 +59,13 @@ def timers_of(cls: type) -> list[Timer]:
 def merge_timers(cls: Any) -> None:
     """Lets ``wake_at`` and ``wake`` of a class serve all its timers, for unit tests and for ``super()`` in a subclass."""
     timers = timers_of(cls)
-    if len(timers) < 2 and not expiries_of(cls) and not hasattr(cls.wake, "_paxos_written"):
+    has_pages = any([each.table for each in backfills_of(cls).values()]) or expiries_of(cls)
+    if len(timers) < 2 and not has_pages and not hasattr(cls.wake, "_paxos_written"):
         return
     if isinstance(inspect.getattr_static(cls, "wake"), Declaration):
-        raise TypeError(f"{cls.__name__}.wake: a class with an Expiry has a method wake(). Use another name")
+        raise TypeError(
+            f"{cls.__name__}.wake: a class with an Expiry or a backfill has a method wake(). Use another name"
+        )
     for each in timers:  # the node would check only the merged methods
         if each.wake is StateMachine.wake or any(map(inspect.iscoroutinefunction, each[1:])):
             raise TypeError(f"{each.base.__name__} needs both wake_at() and wake() for its timer, and no `async def`")

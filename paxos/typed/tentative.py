@@ -20,7 +20,7 @@ from paxos.typed.tables.attributes import attribute_names
 from paxos.typed.tables.backfills import do_page
 from paxos.typed.tables.dropping import with_swept_attributes
 from paxos.typed.tables.loading import load
-from paxos.typed.tables.recorded_backfills import backfills_of
+from paxos.typed.tables.recorded_backfills import backfilled_tables
 from paxos.typed.tables.stored import StoredState, held_by
 
 #: The limits for the changes, events and outcomes of one call, and of all calls of a write set.
@@ -51,8 +51,7 @@ class Tentative:
     ) -> None:
         applied = applied_state(root).pinned()
         #: The recorded backfills that the class has as methods.
-        self.methods = {} if machine_class is None else backfills_of(machine_class)
-        self._do_recorded_page: Callable[[Tentative], None] = lambda _: None
+        self.methods = {} if machine_class is None else backfilled_tables(machine_class)
         if machine_class is None:
             self._begin(applied, {}, others)
             return
@@ -105,16 +104,11 @@ class Tentative:
     def has_backfills(self) -> bool:
         return self.state.first_backfill() is not None
 
-    def run_methods_with(self, do_page: Callable[[Tentative], None]) -> None:
-        self._do_recorded_page = do_page
-
     def do_backfill_page(self) -> None:
         """Does one page, if any. Call this before the calls of a write set. After an exception, drop this object."""
         self.reserve_for_others(self._others)
         for section in do_page(self.state):
             section.write_to(self.journal, False)
-        if self.methods and not self.has_backfills:
-            self._do_recorded_page(self)
 
     def layout_after_edit(self) -> bytes:
         """Returns the layout without the records of ``methods``. An import or ``tables.change`` keeps no field right."""

@@ -11,9 +11,9 @@ BACKFILLS: Final = (
     Mutant(
         "backfill-outlives-an-old-leader",
         "101: a release that does not keep the field right keeps the record",
-        "typed/releases/backfiller.py:layouts",
-        "records != state.records",
-        "records.items() - state.records.items()",
+        "typed/releases/eligibility.py:layouts_with_kept_records",
+        " != state.records",
+        ".items() - state.records.items()",
         hunt=_HISTORY,
     ),
     Mutant(
@@ -35,7 +35,7 @@ BACKFILLS: Final = (
     Mutant(
         "backfill-skips-a-row",
         "101: a page begins after the row at its cursor",
-        "typed/releases/backfiller.py:do_page",
+        "typed/tables/recorded_backfills.py:fill",
         "store.rows.after(start, True)",
         "store.rows.after(start, False)",
         hunt=f"{_TEST}idle_groups_are_filled",

@@ -101,7 +101,7 @@ def schema_of(machines: Mapping[int, StateMachine]) -> OwnSchema | None:
 class GroupHost:
     """All that typed code may know of a group, or ask of it, apart from the steps for each write set."""
 
-    __slots__ = ("_group", "agreed", "alarms", "id", "kind", "node_id", "replication", "running", "state", "tasks")
+    __slots__ = ("_group", "agreed", "alarms", "id", "kind", "node_id", "replication", "state", "tasks")
 
     def __init__(self, group: GroupRuntime) -> None:
         self._group = group
@@ -111,7 +111,6 @@ class GroupHost:
         self.state = group.state
         self.agreed = group.agreed
         self.replication = group.applier.machines.system.replication
-        self.running = group.applier.machines.running
         self.tasks = group.tasks
         self.alarms = group.alarms
 

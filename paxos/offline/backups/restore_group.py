@@ -52,7 +52,7 @@ from paxos.typed.releases.fitting import check_fit, is_unrelated, revived_names
 from paxos.typed.releases.schema import schema_of
 from paxos.typed.releases.verdict import Candidate
 from paxos.typed.tables.names import filled_in
-from paxos.typed.tables.upkeep import UPKEEP_FORMAT
+from paxos.typed.tables.recorded_backfills import BACKFILLS_FORMAT
 
 #: The timeout of one call, in seconds.
 CALL_SECONDS: Final = 10.0
@@ -189,9 +189,9 @@ class GroupRestore:
         typed = {*copy.machines} if self._source.is_typed else set()
         if typed != {*plan.classes.machines} or (typed and is_unrelated(copy.stored_states(), plan.classes.union)):
             raise ConfigError(f"the kind {self._kind!r} has other state machines than {title}. {_OTHER_KIND}")
-        if typed and plan.format < UPKEEP_FORMAT and any(each.records for each in copy.stored_states().values()):
+        if typed and plan.format < BACKFILLS_FORMAT and any(each.records for each in copy.stored_states().values()):
             raise ConfigError(
-                f"{title} has a backfill, which needs format {UPKEEP_FORMAT}. Run `paxos admin upgrade` first"
+                f"{title} has a backfill, which needs format {BACKFILLS_FORMAT}. Run `paxos admin upgrade` first"
             )
         if version > plan.version:
             raise ConfigError(

@@ -43,11 +43,13 @@ from paxos.group.tasks.runner import Task
 from paxos.node.cluster.extension import GroupHost
 from paxos.status import Leader
 from paxos.typed.bookkeeping import bookkeeping_of
-from paxos.typed.releases.backfiller import Backfiller
 from paxos.typed.releases.row_scan import PAGE_PAUSE_SECONDS, RowScan
 from paxos.typed.releases.verdict import Candidate, SchemaVerdict
 from paxos.typed.tables.dropping import due_drops, layout_after, tables_to_sweep
+from paxos.typed.tables.names import filled_in
 from paxos.typed.tables.old_callers import old_caller
+from paxos.typed.tables.recorded_backfills import kept_records
+from paxos.typed.tentative import Tentative
 from paxos.typed.write_sets._write_set_applier import WriteSetApplier
 
 #: The seconds until the next review of a group that catches up, or whose request has failed. They double, up to the longest.
@@ -79,6 +81,7 @@ class Eligibility:
         "_needs_review",
         "_rank",
         "_recorded",
+        "_relied_on",
         "_retry_seconds",
         "_review_at",
         "_row_scan",
@@ -87,9 +90,7 @@ class Eligibility:
         "_timers_refreshed_in",
         "_view",
         "_write_sets",
-        "backfiller",
         "may_run",
-        "progress",
         "refusal",
         "unready",
     )  # fmt: skip
@@ -104,12 +105,10 @@ class Eligibility:
         self.unready = "this node is catching up"
         #: Why the group or the cluster refuses the schema, or "".
         self.refusal = ""
-        #: How far each incomplete recorded backfill has come, if this node leads.
-        self.progress: list[str] = []
-        self.backfiller = Backfiller(host, self._view)
 
         # The inputs of the decision.
         self._recorded = NO_SCHEMAS
+        self._relied_on: dict[int, list[str]] = {}  # the names of backfills, by the id of the state machine
         self._cluster_refusal = ""
         self._row_scan = RowScan(host, write_sets, lambda: self.may_run, self._schedule_review)
         self._leading_schema = ""  # the checksum of the schema that has last taken over
@@ -141,7 +140,7 @@ class Eligibility:
             for each in recorded.schemas.values():
                 bookkeeping_of(machine).old_callers.update(old_caller(type(machine), id_, each.description))
         if (own := recorded.schemas.get(self._view.checksum)) is not None:
-            self.backfiller.set_description(own.description)
+            self._relied_on = filled_in(own.description)
         self._cluster_refusal = "" if refusal is None else str(refusal)
         self._schedule_review()
 
@@ -168,6 +167,22 @@ class Eligibility:
         leaders = self._leaders_after_takeover() if as_leader else agreed.schemas_seen.leaders
         unchecked = self._candidate().unchecked_after(has_passed=as_leader or self._row_scan.fit)
         return SchemasSeen(leaders, agreed.epoch, max(self._recorded.revision, self._group_revision()), unchecked)
+
+    # -- the records of backfills (rule 101)
+
+    def layouts_with_kept_records(self) -> dict[int, bytes]:
+        """Returns a new layout for each state machine whose records are not those that this schema keeps."""
+        layouts = {}
+        for id_, machine in self._view.machines.items():
+            state = self._view.states[id_].present()
+            if (records := kept_records(state, type(machine), self._relied_on.get(id_, ()))) != state.records:
+                layouts[id_] = state._replace(records=records).layout()
+        return layouts
+
+    def first_layouts(self, states: dict[int, Tentative]) -> dict[int, bytes]:
+        """Returns the layouts with which a new group starts complete. A record without a table gets no cursor."""
+        kept = {id_: dict.fromkeys([*self._relied_on.get(id_, ()), *each.methods], "") for id_, each in states.items()}
+        return {id_: states[id_].state._replace(records=records).layout() for id_, records in kept.items() if records}
 
     # -- the recorded schemas
 
@@ -380,13 +395,8 @@ class Eligibility:
                 self._timers_refreshed_in = leader
         elif any([state.has_backfills for state in self._view.states.values()]):
             await self._request(SchemaStep().encode())  # an empty step asks for one page
-        elif self.may_run and self.backfiller.layouts():
+        elif self.may_run and self.layouts_with_kept_records():
             await self._request(_EMPTY_REQUEST)  # these layouts precede the next write set of this leader
-        elif self.may_run and (seconds := self.backfiller.seconds_until_page()) is not None:
-            if seconds:
-                self._review_after(min(seconds, RECHECK_SECONDS))
-            else:
-                await self._request(SchemaStep().encode())
 
     def _must_record_takeover(self) -> bool:
         """Whether this node leads and is eligible, but ``agreed.schemas_seen`` still names other leading schemas."""
@@ -439,7 +449,6 @@ class Eligibility:
         self._set_refusal(verdict.refusal)
         self._set_row_warning(self._view.why_unreadable() or verdict.warning)
         self.unready = self._why_unready()
-        self.progress = self.backfiller.progress() if host.leads() else []
         why_calls_wait = self.refusal if self.refusal else self.unready
         host.set_waiting(None if is_eligible else why_calls_wait)
 

@@ -19,7 +19,7 @@ from paxos.typed.tables.backfills import finish_backfills
 from paxos.typed.tables.dropping import due_drops, layout_after, state_names, with_swept_attributes
 from paxos.typed.tables.loading import extended_layout
 from paxos.typed.tables.names import ROOT, decode_names
-from paxos.typed.tables.recorded_backfills import backfills_of, progress, why_unfilled
+from paxos.typed.tables.recorded_backfills import backfilled_tables, why_unfilled
 from paxos.typed.tables.state_check import check_rows
 from paxos.typed.tables.stored import StoredState
 from paxos.typed.tables.view import Recorded
@@ -62,8 +62,8 @@ def check_fit(states: Mapping[int, StoredState], own: Schema, known: RecordedSch
     verdict = candidate.verdict(layout_error, row_error)
     if verdict.refusal:
         raise SchemaDiffers(verdict.refusal)
-    due = [(state, name) for id_, state in states.items() for name in backfills_of(own.owners[id_])]
-    unfinished = [progress(state, name) for state, name in due if not state.is_filled(name)]
+    due = [(state, name) for id_, state in states.items() for name in backfilled_tables(own.owners[id_])]
+    unfinished = [state.progress(name) for state, name in due if not state.is_filled(name)]
     return [
         each for each in (*candidate.history_warnings(states, own.description), verdict.warning, *unfinished) if each
     ]

@@ -19,7 +19,7 @@ A lone node and a restored cluster only warn of names and defaults, unless a new
 typed/tables/changes.py compares types and names.
 
 **The checksum** identifies a schema, and is the same on every Python. It covers stored names, types, defaults, indexes, events,
-upkeep and signatures, but not the bodies of methods. Its first half leaves out the values of the defaults. Schemas with the same
+backfills and signatures, but no bodies of methods. Its first half leaves out the values of the defaults. Schemas with the same
 first half are *variants*, and count as one release. So a default such as ``datetime.now()`` does not make each start a release.
 """
 
@@ -61,8 +61,7 @@ from paxos.typed.tables.names import (
     union_of,
     without_defaults,
 )
-from paxos.typed.tables.recorded_backfills import backfills_of, filled_of
-from paxos.typed.tables.upkeep import UPKEEP_FORMAT, upkeep_of
+from paxos.typed.tables.recorded_backfills import BACKFILLS_FORMAT, backfilled_tables, backfills_of, filled_of
 
 GUIDE: Final = "`paxos help change-your-code`"
 
@@ -83,7 +82,7 @@ class Schema:
         second_half = _checksum_of(self.description, *map(declarations_of, owners.values()))
         self.checksum = first_half + VARIANT_MARK + second_half
         self.needs = {
-            f"{owner.__name__}.{name}": UPKEEP_FORMAT for owner in owners.values() for name in upkeep_of(owner)
+            f"{owner.__name__}.{name}": BACKFILLS_FORMAT for owner in owners.values() for name in backfills_of(owner)
         }
 
     def validate(self, kind: str, known: RecordedSchemas, *, lone: bool = False) -> list[str]:
@@ -97,7 +96,7 @@ class Schema:
             warnings += [
                 f"an earlier release has relied on the backfill {name}, so it will not run again. If it must, rename it"
                 for name in names
-                if name in backfills_of(self.owners[id_])
+                if name in backfilled_tables(self.owners[id_])
             ]
         return warnings
 
@@ -355,7 +354,7 @@ def declarations_of(owner: type, default_text: Callable[[object], str] = exact) 
                 default = "" if each.required else f" = {default_text(each.default)}"
                 found[f"{noun} {name}/parameter {each.name}"] = each.shape.text + default
     found |= {f"event {shape.text}": "an event" for shape in rules.events.values()}
-    found |= {f"upkeep {name}": each.schema_text(owner, name) for name, each in upkeep_of(owner).items()}
+    found |= {f"backfill {name}": backfilled_tables(owner).get(name, "") for name in backfills_of(owner)}
     for seen in rules.asked, rules.stored:
         found |= {f"alias {name}": text for name, text in seen.aliases.items()}
         for cls in {**seen.classes, **seen.fields}:

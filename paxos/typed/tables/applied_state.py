@@ -52,6 +52,11 @@ class AppliedState(Sections, StateMachine):
         """Whether an index is being filled, or a table swept."""
         return self._state.first_backfill() is not None
 
+    def progress(self) -> list[str]:
+        """Describes the incomplete recorded backfills. Any thread may call it."""
+        state = self._state
+        return [*map(state.progress, state.unfinished())]
+
     def present(self) -> StoredState:
         """Returns the state with the very rows that write sets change."""
         attributes = self.sections.get(ATTRIBUTES, Rows()).changes_since(Rows())

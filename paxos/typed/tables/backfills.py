@@ -44,10 +44,11 @@ def finish_backfills(state: StoredState) -> None:
         do_page(state)
 
 
-def move_cursor(state: StoredState, name: str, done: int, following: bytes | None) -> TrackedRows:
-    """Stores the position of a recorded backfill, in place. Without a ``following`` key, it is complete."""
-    cursors = TrackedRows(state.backfills)
-    cursors.swap(record_key(name), None if following is None else CURSOR + done.to_bytes(COUNT_BYTES) + following)
+def move_cursor(state: StoredState, name: str, keys: list[bytes]) -> TrackedRows:
+    """Moves the cursor of a recorded backfill behind the ``keys`` of a page, in place."""
+    following = state.tables[state.records[name]].rows.after(keys[-1], False) if keys else None
+    done, cursors = state.position(name)[0] + len(keys), TrackedRows(state.backfills)
+    cursors.swap(record_key(name), None if following is None else CURSOR + done.to_bytes(COUNT_BYTES) + following[0])
     return cursors
 
 

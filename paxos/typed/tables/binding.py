@@ -16,9 +16,9 @@ from paxos.typed.tables.attributes import defaults_of
 from paxos.typed.tables.class_indexes import attach_tables, with_class
 from paxos.typed.tables.declared import indexes_of, key_hint, key_type, row_hint, text_of, why_refused
 from paxos.typed.tables.names import shapes_of
+from paxos.typed.tables.recorded_backfills import backfilled_tables
 from paxos.typed.tables.stored import NO_STATE
 from paxos.typed.tables.table import Table
-from paxos.typed.tables.upkeep import upkeep_of
 from paxos.typed.tables.view import view_of
 
 
@@ -37,8 +37,7 @@ def bind(machine: object) -> None:
         return
     rules, view = rules_of(owner), view_of(owner, b"")
     defaults_of(owner, view.codec)  # refuses a bad default now, and not at the first state
-    for name, each in upkeep_of(owner).items():
-        each.schema_text(owner, name)  # refuses a wrong declaration
+    backfilled_tables(owner)  # refuses a wrong table
     transaction = TableTransaction(view.codec, frozenset(rules.hints), partial(why_refused, owner))
     for name, shape in row_shapes(owner).items():
         keys, title = key_hint(rules.hints[name]), f"{owner.__name__}.{name}"

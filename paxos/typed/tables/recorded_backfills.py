@@ -1,39 +1,48 @@
 """A *recorded backfill* is a method of the user that the leader calls for each row of a table (rule 101).
 
-Its *record* is its name in the layout of a group. It is *complete* when it has a record and no cursor; see stored.py.
-releases/backfiller.py has the work of the leader.
+Its *record* is its name in the layout of a group. It is *complete* when it has a record and no cursor; see stored.py. Before its
+first call, a leader gives the layout exactly the records that its schema *keeps*. Its timers then do the pages.
 """
 
 import inspect
-from collections.abc import Callable
-from typing import Any, cast
+from collections.abc import Callable, Iterable
+from typing import Any, Final, cast
 
+from paxos.typed.codec.caching import cached
 from paxos.typed.codec.classes import describe
 from paxos.typed.codec.stored_names import stored_name
 from paxos.typed.methods import in_transaction
+from paxos.typed.tables._transaction import store_of
 from paxos.typed.tables.stored import StoredState
-from paxos.typed.tables.upkeep import Upkeep, upkeep_of
+
+#: An older node could not keep a state with records.
+BACKFILLS_FORMAT: Final = 8
+#: A page ends after so many rows, or when its time is over.
+PAGE_ROWS: Final = 1000
 
 
-class Backfill(Upkeep):
-    def __init__(self, table: str, function: Callable[..., object]) -> None:
-        self.table, self.function, self.__doc__ = table, function, function.__doc__
+class Backfill:
+    """A declaration. That of :func:`filled` has no table and no function."""
+
+    def __init__(self, table: str = "", function: Any = None) -> None:
+        self.table, self.function = table, function
 
     def __get__(self, machine: object, owner: type | None = None) -> Any:
-        return self if machine is None else in_transaction(self.function, is_query=False).__get__(machine)
+        return (
+            in_transaction(self.function, is_query=False).__get__(machine)
+            if self.table and machine is not None
+            else self
+        )
 
-    def schema_text(self, owner: type, name: str) -> str:
-        if self.table not in describe(owner).tables:
-            raise TypeError(f"{owner.__name__}.{name} is a backfill of {self.table!r}, but the class has no such table")
-        return f"a backfill of {self.stored_table(owner)}"
-
-    def stored_table(self, owner: type) -> str:
-        return stored_name(owner, self.table)
-
-
-class Filled(Upkeep):
-    def schema_text(self, owner: type, name: str) -> str:
-        return "a complete backfill"
+    def fill(self, machine: object, start: bytes, keys: list[bytes], has_time: Callable[[], bool]) -> None:
+        """Does the page that begins at ``start``, in the open transaction. Adds the key of each row to ``keys``."""
+        store = store_of(getattr(machine, self.table))
+        found = store.rows.after(start, True)
+        while found is not None and len(keys) < PAGE_ROWS and (not keys or has_time()):
+            keys.append(key := found[0])
+            if self.function(machine, store.decoded_key(store.key_type, key), store.fetch(*found)) is not None:
+                raise TypeError(f"a backfill returns nothing. Change the row, or assign self.{self.table}[key]")
+            found = store.rows.after(key, False)
 
 
 def backfill[F: Callable[[Any, Any, Any], None]](table: str) -> Callable[[F], F]:
@@ -42,7 +51,7 @@ def backfill[F: Callable[[Any, Any, Any], None]](table: str) -> Callable[[F], F]
     The leader of each group calls it for each row of ``table``, in pages between the commands. It changes the state as a command
     does. It may meet a row again, so it must be safe to repeat. The commands of its class must keep its field right, too.
     """
-    if not isinstance(table, str):
+    if not (isinstance(table, str) and table):
         raise TypeError(f'a backfill needs the name of its table, as in @paxos.backfill("orders"), not {table!r:.80}')
 
     def declare(function: F) -> F:
@@ -55,29 +64,41 @@ def backfill[F: Callable[[Any, Any, Any], None]](table: str) -> Callable[[F], F]
 
 
 def filled() -> Any:
-    """Takes the place of a :func:`backfill` on which a release relies, as in ``fill_cents = paxos.filled()``.
-
-    A group refuses the class until that backfill is complete there.
-    """
-    return Filled()
+    """Replaces a :func:`backfill`, as in ``fill_cents = paxos.filled()``. A group refuses the class until that is complete."""
+    return Backfill()
 
 
+@cached
 def backfills_of(owner: type) -> dict[str, Backfill]:
-    return {name: each for name, each in upkeep_of(owner).items() if isinstance(each, Backfill)}
+    """Returns the declarations of a class and its bases. A subclass removes one by setting it to None. Raises TypeError."""
+    names = sorted({name for base in owner.__mro__ for name, each in vars(base).items() if isinstance(each, Backfill)})
+    found = {name: each for name in names if (each := inspect.getattr_static(owner, name)) is not None}
+    for name in [name for name in found if not isinstance(found[name], Backfill)]:
+        raise TypeError(
+            f"{owner.__name__}.{name} hides a backfill. Write @paxos.backfill above it, or use another name"
+        )
+    return found
+
+
+@cached
+def backfilled_tables(owner: type) -> dict[str, str]:
+    """Returns the stored name of the table of each backfill that a class has as a method. Raises TypeError."""
+    tables = {name: each.table for name, each in backfills_of(owner).items() if each.table}
+    for name in [name for name in tables if tables[name] not in describe(owner).tables]:
+        raise TypeError(f"{owner.__name__}.{name} is a backfill of {tables[name]!r}, but the class has no such table")
+    return {name: stored_name(owner, table) for name, table in tables.items()}
 
 
 def filled_of(owner: type) -> list[str]:
-    return [name for name, each in upkeep_of(owner).items() if isinstance(each, Filled)]
+    return [name for name, each in backfills_of(owner).items() if not each.table]
 
 
-def progress(state: StoredState, name: str) -> str:
-    """Says how far an incomplete backfill has come. The text has no stored data."""
-    if (table := state.tables.get(state.records.get(name, ""))) is None:
-        return f"the backfill {name} has not run, or a release without it has led since"
-    return f"the backfill {name} has done {state.position(name)[0]:,} of {table.rows.count:,} rows"
+def kept_records(state: StoredState, owner: type, relied_on: Iterable[str]) -> dict[str, str]:
+    """Returns the records that a leader keeps: those of its methods, and the complete ones on which its schema relies."""
+    return {name: state.records[name] for name in relied_on if state.is_filled(name)} | backfilled_tables(owner)
 
 
 def why_unfilled(state: StoredState, owner: type) -> str:
-    """Names an incomplete backfill on which a class relies, or returns ""."""
-    texts = [progress(state, name) for name in filled_of(owner) if not state.is_filled(name)]
+    """Names an incomplete backfill that a class declares as filled, or returns ""."""
+    texts = [state.progress(name) for name in filled_of(owner) if not state.is_filled(name)]
     return f"{texts[0]}. A release that has its method must complete it first" if texts else ""

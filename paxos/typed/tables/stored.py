@@ -213,6 +213,15 @@ class StoredState(NamedTuple):
         cursor = (self.backfills.get(record_key(name)) or b"").removeprefix(CURSOR)
         return int.from_bytes(cursor[:COUNT_BYTES]), cursor[COUNT_BYTES:]
 
+    def unfinished(self) -> list[str]:
+        return [name for name in self.records if not self.is_filled(name)]
+
+    def progress(self, name: str) -> str:
+        """Says how far an incomplete recorded backfill has come. The text has no stored data."""
+        if (table := self.tables.get(self.records.get(name, ""))) is None:
+            return f"the backfill {name} has not run, or a release without it has led since"
+        return f"the backfill {name} has done {self.position(name)[0]:,} of {table.rows.count:,} rows"
+
     def first_backfill(self) -> tuple[bytes, bytes] | None:
         """Returns the key and the cursor of the first backfill that needs no code of the user."""
         first = self.backfills.after(b"", True)

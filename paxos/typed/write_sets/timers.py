@@ -1,4 +1,4 @@
-"""Runs the timers of a typed state machine at the leader, and ends its expiring rows (rule 103).
+"""Runs the timers of a typed state machine at the leader, its recorded backfills, and its expiring rows (rules 101 and 103).
 
 A *timer* is a pair of methods: ``wake_at`` says when ``wake`` must run. Each timer and each row has a transaction of its own.
 One that has raised an exception pauses for a while. One that has ended the process twice pauses until ``Resume`` (rule 64).
@@ -22,7 +22,10 @@ from paxos.native.engine._running import NEXT_WAKE, TIMER, RunningCall
 from paxos.typed._calls import NotUndone
 from paxos.typed.base_timers import Timer, is_recipe, timers_of
 from paxos.typed.codec.classes import type_name
+from paxos.typed.tables._transaction import store_of
+from paxos.typed.tables.backfills import move_cursor
 from paxos.typed.tables.expiring_rows import ExpiringRows, expiring_rows_of
+from paxos.typed.tables.recorded_backfills import backfills_of
 from paxos.typed.tentative import Tentative
 
 #: The pause after a timer's first exception, in seconds of steady time. Each later pause doubles, up to the longest.
@@ -36,6 +39,8 @@ PAGE_BYTES: Final = 128 << 10
 #: Beyond so many pauses, further rows share one, whose name has this text.
 MOST_PAUSED_ROWS: Final = 16
 _UP_TO: Final = "all rows up to "
+#: The pause of a backfill has this mark before its name.
+_BACKFILL: Final = "@"
 _NO_PAUSE: Final = 0.0, 0.0
 
 
@@ -77,8 +82,11 @@ class Timers:
         for name, timer in self._timers.items():
             if self._may_run(timer) and self._run(name, timer):
                 self.pauses.pop(name, None)
+        backfills = [name for name in self._backfills() if self._backfill_due(name) <= self._context.steady]
         if self._expiring and not self._context.paused and self._next_page <= self._context.steady:
             self._end_page()
+        if backfills:
+            self._fill_page(backfills[0])
 
     def due(self) -> float:
         """Returns the steady time of the next timer. Call this at the end of each write set."""
@@ -90,6 +98,8 @@ class Timers:
                 first = min(first, self._due(name, timer))
         for rows in () if self._context.paused else self._expiring:
             first = min(first, max(self._next_page, self._rows_due(rows)))
+        for name in self._backfills():
+            first = min(first, self._backfill_due(name))
         return first
 
     def _is_paused(self, name: str) -> bool:
@@ -132,6 +142,31 @@ class Timers:
         if isinstance(error, TimeoutError):
             length = max(length, TIME_LIMIT_FACTOR * (self._state.machine.time_limit or 0))
         self.pauses[name] = self._context.steady + length, length
+
+    # -- recorded backfills. They have no effect outside the state, so they also run in a paused group
+
+    def _backfills(self) -> list[str]:
+        return self._state.state.unfinished() if self._state.methods else []
+
+    def _backfill_due(self, name: str) -> float:
+        return max(self._next_page, self.pauses.get(_BACKFILL + name, _NO_PAUSE)[0])
+
+    def _fill_page(self, name: str) -> None:
+        machine, state, begun, keys = self._state.machine, self._state.state, self._now(), list[bytes]()
+        backfill, start, self._phase = backfills_of(type(machine))[name], state.position(name)[1], TIMER
+        try:
+            self._begin(_BACKFILL + name, type(machine))
+            # To store the rows takes about as long as to read and change them.
+            self._state.wake(
+                name, lambda: backfill.fill(machine, start, keys, lambda: self._now() - begun < PAGE_NS / 2)
+            )
+        except BaseException as error:
+            row = f" in the page up to {store_of(getattr(machine, backfill.table)).location(keys[-1])}" if keys else ""
+            self._pause(_BACKFILL + name, f"the backfill {name}", error, row)
+        else:
+            self.pauses.pop(_BACKFILL + name, None)
+            move_cursor(state, name, keys).write_to(self._state.journal, False)
+        self._next_page = max(self._next_page, self._context.steady + 2e-9 * (self._now() - begun))
 
     # -- expiring rows
 
@@ -187,7 +222,9 @@ class Timers:
         return next((name for name in self.pauses if _is_shared(name) and _belongs(name, rows)), None)
 
     def _is_needed(self, name: str) -> bool:
-        """Whether the timer or the row of a pause is still there."""
+        """Whether the timer, the backfill or the row of a pause is still there."""
+        if name.startswith(_BACKFILL):
+            return name.removeprefix(_BACKFILL) in self._backfills()
         return name in self._timers or any(
             _belongs(name, each) and (_is_shared(name) or each.key_at(_entry_in(name))) for each in self._expiring
         )

@@ -136,7 +136,12 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
 
     @property
     def backfills(self) -> list[str]:
-        return self.eligibility.progress
+        states = (
+            write_sets_of(self._applier.machines.system).states.values()
+            if self._ballot[0] == self._host.node_id
+            else ()
+        )
+        return [text for state in states for text in state.progress()]
 
     def set_schemas(self, classes: RecordedSchemas, refusal: SchemaDiffers | None) -> None:
         self.eligibility.set_schemas(classes, refusal)
@@ -328,11 +333,10 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
                 raise
             self.eligibility.refuse_first_state(error)
             return None
-        backfiller = self.eligibility.backfiller
-        for id_, state in branch.states.items():
-            state.run_methods_with(partial(backfiller.do_page, id_))
         if not self._agreed.has_begun:
-            branch.end_with(self.eligibility.next_schemas_seen(as_leader=True), backfiller.first_layouts(branch.states))
+            branch.end_with(
+                self.eligibility.next_schemas_seen(as_leader=True), self.eligibility.first_layouts(branch.states)
+            )
         if runs_calls and not self._has_run_calls:
             self._has_run_calls = True
             branch.retry_timers()  # this process may have a corrected body, which no checksum shows
@@ -346,7 +350,7 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
 
         It corrects the records of the backfills (rule 101), or a page of an index that has other time zone rules.
         """
-        if self._agreed.has_begun and (layouts := self.eligibility.backfiller.layouts()):
+        if self._agreed.has_begun and (layouts := self.eligibility.layouts_with_kept_records()):
             branch = Branch(self._applier.machines, self._since, self._engine.now, runs_calls=False)
             branch.end_with(self._agreed.schemas_seen, layouts)
             return branch

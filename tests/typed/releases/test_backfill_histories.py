@@ -12,7 +12,7 @@ import pytest
 import paxos
 from marks import nightly
 from paxos.testing import SimCluster
-from paxos.typed.releases import backfiller
+from paxos.typed.tables import recorded_backfills
 from priced_shop import FILLS, LATER, OLD, RELIES, REVERTED, roll_out, shop
 
 pytestmark = pytest.mark.slow
@@ -111,7 +111,7 @@ def play(seed: int) -> None:
 
 @pytest.fixture(autouse=True)
 def _small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(backfiller, "PAGE_ROWS", 2)
+    monkeypatch.setattr(recorded_backfills, "PAGE_ROWS", 2)
 
 
 @pytest.mark.parametrize("seed", range(4))

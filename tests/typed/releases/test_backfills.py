@@ -1,8 +1,10 @@
 """Recorded backfills (rule 101)."""
 
 import functools
+import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -13,8 +15,10 @@ from paxos.node.status.overview import take_overview
 from paxos.offline.backups.restore_group import GroupRestore
 from paxos.offline.rehearsal import Rehearsal, rehearse
 from paxos.testing import SimCluster
-from paxos.typed.releases import backfiller
+from paxos.typed.tables import recorded_backfills
+from ports import free_port
 from priced_shop import FILLS, LATER, OLD, RELIES, REVERTED, roll_out, shop
+from process_cluster import wait_until
 from simulation.brought_back import call, newest_checkpoint
 
 KEYS = [*range(40)]
@@ -22,7 +26,7 @@ KEYS = [*range(40)]
 
 @pytest.fixture(autouse=True)
 def _small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(backfiller, "PAGE_ROWS", 4)
+    monkeypatch.setattr(recorded_backfills, "PAGE_ROWS", 4)
 
 
 def play(first: Any, story: Callable[[SimCluster], Awaitable[None]]) -> list[paxos.Alarm]:
@@ -141,7 +145,12 @@ def test_a_restored_group_keeps_its_record_or_its_lack() -> None:
         await cluster.execute(shop(OLD).set_prices(KEYS, 10))
         await cluster.node(1).admin.checkpoint()
         with newest_checkpoint(cluster, 1, "") as before:
-            await deploy(cluster, FILLS, RELIES)
+            await deploy(cluster, FILLS)
+            await GroupRestore(functools.partial(call, await cluster.connect(1)), before, "paused", "shop").run(
+                shop(FILLS)
+            )
+            await cluster.sleep(2)
+            await deploy(cluster, RELIES)
             await cluster.node(1).admin.checkpoint()
             ask = functools.partial(call, await cluster.connect(1))
             with pytest.raises(paxos.ConfigError, match="fill_cents has not run"):
@@ -218,7 +227,7 @@ def test_a_row_that_raises_stops_only_its_backfill_until_a_correction() -> None:
         assert await cluster.node(1).read(Failing.counts()) == (8, 20)
         for node in 1, 2, 3:
             [sentence] = await waiting(cluster, node)
-            assert "invert has done 8 of 20 rows, and has failed" in sentence
+            assert "invert has done 8 of 21 rows" in sentence
         assert "invert has done 8 of 21 rows" in str((await rehearsed(cluster, Relying)).problem)
         await roll_out(cluster, Corrected)
         await cluster.sleep(2)
@@ -291,6 +300,21 @@ def test_a_new_group_starts_complete_even_with_first_rows() -> None:
     assert not play(Seeded, story)
 
 
+def test_a_slow_method_gets_short_pages(tmp_path: Path) -> None:
+    class Slow(Numbers):
+        @paxos.backfill("numbers")
+        def note_time(self, key: int, number: int) -> None:
+            time.sleep(0.005)
+            self.inverses[key] = self.paxos.steady
+
+    with paxos.SyncNode.open(tmp_path, node_id=1, cluster={1: f"127.0.0.1:{free_port()}"}, state_machine=Slow) as node:
+        node.execute(Slow.put([*range(1, 8)]), timeout=30)
+        tables = node.tables(Slow)
+        tables.change(tables.to_insert("numbers", 0, 0))
+        wait_until(lambda: tables.count("inverses") == 8, "the end of the backfill")
+        assert len({row.value for row in tables.scan("inverses")}) == 8
+
+
 # -- without a node
 
 
@@ -309,15 +333,12 @@ def test_wrong_declarations_are_refused() -> None:
         @paxos.backfill("number")
         def fill(self, key: int, number: int) -> None: ...
 
-    class Hiding(Failing):
-        def invert(self, key: int, number: int) -> None: ...
-
     async def waits(self: object, key: int, row: int) -> None: ...
 
     declare: Any = paxos.backfill
     for mistake, text in (
         (Misspelt, "no such table"),
-        (Hiding, "hides a declaration"),
+        (lambda: type("Hiding", (Failing,), {"invert": waits}), "hides a backfill"),
         (lambda: declare(waits), "name of its table"),
         (lambda: declare("numbers")(waits), "plain method"),
         (lambda: declare("numbers")(lambda self, row: None), "plain method"),

@@ -1,4 +1,4 @@
-"""A class with upkeep waits for the format of its cluster (rule 38)."""
+"""A class with a backfill waits for the format of its cluster (rule 38)."""
 
 from typing import Any
 
@@ -7,12 +7,6 @@ import pytest
 import paxos
 from paxos.native.engine import formats
 from paxos.testing import SimCluster
-from paxos.typed.tables.upkeep import Upkeep
-
-
-class Tidy(Upkeep):
-    def schema_text(self, owner: type, name: str) -> str:
-        return "tidy"
 
 
 class Old(paxos.Replicated):
@@ -25,7 +19,8 @@ class Old(paxos.Replicated):
 
 
 class New(Old):
-    tidy = Tidy()
+    @paxos.backfill("rows")
+    def tidy(self, key: int, row: int) -> None: ...
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
