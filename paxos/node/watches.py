@@ -29,7 +29,7 @@ from paxos.node.cluster.extension import GroupHost
 SHARE_DIVISOR: Final = 8
 CREDIT_NS: Final = 2 * 10**9
 #: The estimated work for an answer besides its query: the reply, and the next poll.
-ANSWER_NS: Final = 50_000
+ANSWER_NS: Final = 75_000
 _TURN_SECONDS: Final = 0.02  # the shortest pause of watches that have used up their share
 _TICK_SECONDS: Final = 1.0
 _LEADERLESS_SECONDS: Final = 0.5  # for which polls wait at a node that follows no leader
