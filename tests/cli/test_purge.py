@@ -214,6 +214,19 @@ def test_a_state_machine_without_snapshots_is_refused(tmp_path: Path) -> None:
         assert "has no snapshot() and restore()" in complaint(1, "admin", "purge", "--at", nodes.at(1))
 
 
+def test_a_user_needs_the_right_to_purge(tmp_path: Path) -> None:
+    (tmp_path / "password").write_text("word")
+    (tmp_path / "acl").write_text("user app on >word ~* +@all -@admin\nuser admin on >word ~* +@all")
+    at, access = book(1)[1], paxos.Access(acl_file=tmp_path / "acl")
+    with paxos.SyncNode.open(
+        tmp_path / "1", node_id=1, cluster=book(1), state_machine=Shop, serve=at, access=access
+    ) as node:
+        node.wait_ready(DEADLINE)
+        purge = "admin", "purge", "--at", at, "--password-file", tmp_path / "password", "--user"
+        assert "+paxos.purge" in complaint(1, *purge, "app")
+        assert "all members have purged" in printed(0, *purge, "admin")
+
+
 @pytest.mark.parametrize("auto_vacuum", ["none", "incremental"])
 def test_a_database_keeps_its_rows_and_loses_all_others(tmp_path: Path, auto_vacuum: str) -> None:
     dice, tables = random.Random(auto_vacuum), ("plain", "keyed")
