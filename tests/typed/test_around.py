@@ -51,6 +51,11 @@ class Card:
     number: int
 
 
+@dataclass
+class Hold:
+    until: float | None
+
+
 class Plain(paxos.Replicated):
     time_limit: ClassVar[float | None] = 0.01
     total: int = 0
@@ -286,6 +291,29 @@ def test_a_hook_sees_a_timer_that_fails() -> None:
         assert [(name, context, type(error)) for name, context, error in SEEN[1:2]] == [("Timed.wake", {}, LookupError)]
 
     play(story, Timed, context=trace)
+
+
+def test_watched_queries_and_expiring_rows_have_an_empty_context() -> None:
+    class Expiring(Bank):
+        holds: paxos.Table[str, Hold]
+        hold_ends = paxos.Expiry("holds", "until", then="release")
+
+        @paxos.command
+        def hold(self) -> None:
+            self.holds["a"] = Hold(self.paxos.steady + 1)
+
+        def release(self, key: str, row: Hold) -> None:
+            self.total += 1
+
+    async def story(sim: SimCluster) -> None:
+        client = await sim.connect(context=trace)
+        await client.execute(Expiring.hold())
+        async for total in client.watch(Expiring.balance()):
+            if total:
+                break
+        assert {name: context for name, context, _ in SEEN[1:]} == {"Expiring.balance": {}, "Expiring.hold_ends": {}}
+
+    play(story, Expiring)
 
 
 def _raise(bank: Plain) -> None:
