@@ -1,7 +1,22 @@
 """The system calls of Python code that differ between Linux and macOS. ``_syscalls.pyx`` has those of native code.
 
 No other module makes a Linux-only call. Each such call has a *portable* fallback, which macOS always uses.
-With ``PAXOS_PORTABLE=1`` in the environment, Linux uses the fallbacks too, so that they can be tested on Linux.
+With ``PAXOS_PORTABLE=1`` in the environment, Linux uses the fallbacks too, so that they can be tested on Linux. That needs
+psutil. ``PAXOS_PORTABLE=1 make test-all`` skips the tests of these differences:
+
+    Linux uses                 the fallback
+    epoll, eventfd             poll and a pipe
+    O_DIRECT, O_DSYNC          a write and a sync. macOS needs F_FULLFSYNC, because its fsync leaves bytes in the drive's cache
+    fallocate, chattr +C       writes zeros, which share the disk with the log. A full volume may end the process
+    deletion in steps          deletes a large file at once, and the log may wait for the disk meanwhile
+    TCP_INFO                   the limits of TCP. If a firewall forgets a connection, an election may take 5 s longer
+    TCP_DEFER_ACCEPT           a time limit. A flood of silent clients may delay a health check
+    prctl                      a thread of the mirror that looks for its node
+    a mirror's written bytes   its CPU time, so a mirror in an endless loop counts as working
+    malloc_trim, the OOM score none: the system chooses when memory returns, and which process ends
+    adjtimex                   none: ``paxos doctor`` asks the user to check the clock
+
+On macOS, the scrub may read from the page cache, and then finds corruption only after the file has left it.
 """
 
 import fcntl

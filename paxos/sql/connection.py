@@ -240,6 +240,18 @@ class Connection(sqlite3.Connection):
     Outside a transaction, a statement with ``RETURNING`` commits when its last row is fetched or its cursor is closed. If the
     program does neither, the statement commits when its cursor is garbage-collected. If that commit fails, the next call raises
     ``sqlite3.ProgrammingError`` with the reason as its cause. That call does nothing else, unless it is ``close``.
+
+    These things differ from a plain file:
+
+    - Connections and cursors are subclasses, and a blob is a proxy. ``isinstance`` gives the usual answers, but ``type`` does not.
+    - The limits that :func:`uri` lists also apply to ``sqlite3.Cursor(db)``, to a call such as ``sqlite3.Connection.commit(db)``,
+      and to a connection whose ``factory`` is a function. A ``factory`` gets the URI in place of the path.
+    - Readers and the writer never block each other, as in WAL mode. The pragmas ``journal_mode``, ``locking_mode``,
+      ``page_size``, ``mmap_size``, ``synchronous`` and ``wal_checkpoint`` have no effect. A page has 4096 bytes.
+    - ``data_version`` ignores a commit that has changed no byte, and may change after a failed commit. The change counter in the
+      header is always 0. ``total_changes`` counts the changes of triggers twice if a refused statement was repeated.
+    - ``deserialize`` of the main database is refused. Use ``source.backup(db)``.
+    - A forked child cannot use temporary tables that have outgrown the cache. Do not fork during a transaction on a plain file.
     """
 
     # A class of the program may be mixed in, so private names have a prefix.
