@@ -170,7 +170,7 @@ class BuildPy(build_py):
     """Adds the pages of ``paxos help``. In a checkout, paxos/cli/pages.py finds the same ones in docs."""
 
     PAGES = (
-        "tutorial.md", "how-to/*.md", "explanation/reads-and-time.md",
+        "tutorial.md", "how-to/*.md", "explanation/guarantees.md",
         "reference/metrics.md", "reference/options.md", "reference/typed-classes.md",
     )  # fmt: skip
 

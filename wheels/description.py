@@ -21,7 +21,7 @@ pip install 'cypaxos[cli]'
 ```
 
 The package needs Python 3.14 or later. If no wheel fits your system, pip
-[builds it from source](docs/reference/platforms.md#building-from-source)."""
+[builds it from source](docs/reference/compatibility.md#building-from-source)."""
 
 CODE_OR_LINK = re.compile(
     r"""

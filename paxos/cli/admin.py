@@ -425,7 +425,7 @@ def lease(seconds: float | None, shared: bool, group: str, at: Target) -> None:
     """Show or set the length of a group's leases.
 
     Set it at the group's leader. 0 switches leases off.
-    A read by lease needs no message, but trusts the rate of the clocks. See `paxos help reads-and-time`.
+    A read by lease needs no message, but trusts the rate of the clocks. See `paxos help guarantees`.
     """
     if shared and seconds is None:
         raise click.UsageError("--shared needs SECONDS, for example: paxos admin lease 0.5 --shared")
@@ -456,7 +456,7 @@ def reset_time(group: str, at: Target) -> None:
 
     Correct the clocks of all nodes first. Then run this command for each group that has the alarm, at one node of this group.
     The agreed time goes back to the wall clocks of a majority. Leases, timers and keys stay as they are. See
-    `paxos help reads-and-time`.
+    `paxos help guarantees`.
     """
     at.run(
         lambda client: _group(client, group).admin.reset_time(timeout=TIMEOUT_SECONDS),

@@ -19,7 +19,7 @@ _PACKAGE: Final = Path(__file__).resolve().parent.parent
 _DOCS: Final = _PACKAGE / "pages" if (_PACKAGE / "pages").is_dir() else _PACKAGE.parent / "docs"
 #: setup.py copies these files from ``docs`` into the folder ``pages`` of a wheel.
 _PAGES: Final = (
-    "tutorial.md", "how-to/*.md", "explanation/reads-and-time.md",
+    "tutorial.md", "how-to/*.md", "explanation/guarantees.md",
     "reference/metrics.md", "reference/options.md", "reference/typed-classes.md",
 )  # fmt: skip
 _COMMENT: Final = re.compile(r"^<!--.*?-->\n", re.MULTILINE | re.DOTALL)

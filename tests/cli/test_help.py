@@ -25,7 +25,7 @@ def without_extras(*arguments: str) -> subprocess.CompletedProcess[str]:
 def test_each_page_that_the_package_names_exists() -> None:
     texts = [path.read_text() for path in Path(paxos.__file__).parent.rglob("*.py*") if path.suffix != ".pyc"]
     named = {name for text in texts for name in re.findall(r"`paxos help ([a-z-]+)`", text)}
-    assert {"repair", "redis", "reads-and-time"} <= named <= pages.paths().keys()
+    assert {"repair", "redis", "guarantees"} <= named <= pages.paths().keys()
 
 
 def test_the_list_has_the_command_and_the_title_of_each_page(capsys: pytest.CaptureFixture[str]) -> None:
