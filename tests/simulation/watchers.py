@@ -60,18 +60,19 @@ class Watchers:
             await asyncio.sleep(0.2)
 
     async def check(self) -> None:
-        """Call this while nobody writes, after the last fault. Raises Violation."""
+        """Call this after the last fault. It reads again and again, because a write in doubt may land late. Raises Violation."""
 
         async def read(query: Any) -> str:
             return await _text_of(self._handle(False).read(query))
 
-        fresh = [await self._callers.repeat("read()", partial(read, query)) for query in self._queries]
-        right = {(index, at_client): answer for index, answer in enumerate(fresh) for at_client in (True, False)}
         until = self._sim.now + FRESH_WITHIN_SECONDS
-        while self._shown != right:
+        while True:
+            fresh = [await self._callers.repeat("read()", partial(read, query)) for query in self._queries]
+            if self._shown == {(index, each): answer for index, answer in enumerate(fresh) for each in (True, False)}:
+                return
             if self._sim.now > until:
                 raise Violation(f"the watches of {self._queries} show {self._shown}, but reads give {fresh}")
-            await asyncio.sleep(0.05)
+            await asyncio.sleep(0.3)
 
     def stop(self) -> None:
         self._task.cancel()
