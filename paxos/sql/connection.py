@@ -243,7 +243,7 @@ class Connection(sqlite3.Connection):
 
     These things differ from a plain file:
 
-    - Connections and cursors are subclasses, and a blob is a proxy. ``isinstance`` gives the usual answers, but ``type`` does not.
+    - Connections and cursors are subclasses, and a blob is a proxy. ``isinstance`` answers as usual, but ``type`` does not.
     - The limits that :func:`uri` lists also apply to ``sqlite3.Cursor(db)``, to a call such as ``sqlite3.Connection.commit(db)``,
       and to a connection whose ``factory`` is a function. A ``factory`` gets the URI in place of the path.
     - Readers and the writer never block each other, as in WAL mode. The pragmas ``journal_mode``, ``locking_mode``,

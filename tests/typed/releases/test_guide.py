@@ -19,7 +19,7 @@ pytestmark = pytest.mark.slow
 
 PAGE = "docs/how-to/change-your-code.md"
 BLOCKS = [each.code for each in parse((TOP / PAGE).read_text(), PAGE) if "def place(" in each.code]
-FIRST, RENAMED, REMOVED, BOTH_UNITS, BOTH_KEYS = BLOCKS
+FIRST, BOTH_UNITS, RENAMED, REMOVED, BOTH_KEYS = BLOCKS
 
 
 def release(text: str, *edits: tuple[str, str]) -> dict[str, Any]:
