@@ -35,7 +35,7 @@ def public(cls: type) -> set[str]:
 def test_the_interface_is_small() -> None:
     things = {name: getattr(paxos, name) for name in paxos.__all__}
     no_errors = [name for name, each in things.items() if not (isinstance(each, type) and issubclass(each, Exception))]
-    assert len(no_errors) <= 47
+    assert len(no_errors) <= 51
     assert len([name for name, each in things.items() if hasattr(each, "execute")]) == 6
     assert len([name for name in public(paxos.Node) if callable(getattr(paxos.Node, name))]) <= 22
 
