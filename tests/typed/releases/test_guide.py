@@ -2,12 +2,12 @@
 
 import asyncio
 import itertools
+import re
 from functools import partial
 from typing import Any
 
 import pytest
 
-import paxos
 from fences import parse
 from paxos.offline.backups.restore_group import GroupRestore
 from paxos.testing import SimCluster
@@ -26,7 +26,12 @@ def release(text: str, *edits: tuple[str, str]) -> dict[str, Any]:
     for old, new in edits:
         assert old in text
         text = text.replace(old, new)
-    return module(f"from itertools import islice\n{text}")
+    return module(text)
+
+
+def filled(text: str) -> str:
+    """Returns the next release, which relies on the backfills of this one."""
+    return re.sub(r"@paxos\.backfill.*\n    def (\w+).*\n(?: {8}.*\n)+", r"\1 = paxos.filled()\n", text)
 
 
 class Service:
@@ -82,21 +87,19 @@ def test_callers_may_come_before_or_after_the_nodes(text: str, callers_first: bo
 
 def test_a_new_unit_takes_three_releases() -> None:
     fields = '    price: int\n    note: str = ""\n    cents: int | None = None\n'
-    old, first = release(FIRST)["Shop"], release(BOTH_UNITS, ("1000", "4"))
+    old, first = release(FIRST)["Shop"], release(BOTH_UNITS)
     narrower = '    price: int = 0\n    note: str = ""\n    cents: int = field(kw_only=True)\n'
-    second = release(BOTH_UNITS, (fields, narrower))
+    second = release(filled(BOTH_UNITS), (fields, narrower))
     third = release(
-        BOTH_UNITS, (fields, '    cents: int\n    note: str = ""\n'), (" euros, ", " "),
-        ("@dataclass", '@paxos.retired("price")\n@dataclass'),
+        filled(BOTH_UNITS), (fields, '    cents: int\n    note: str = ""\n'), (" euros, ", " "),
+        ("@dataclass", '@paxos.retired("price")\n@dataclass'), ("fill_cents = paxos.filled()", ""),
     )  # fmt: skip
 
     async def story() -> None:
         service = Service(cluster, old)
         await service.deploy(first["Shop"])
         service.caller = first["Shop"]
-        with pytest.raises(paxos.SchemaDiffers, match=r"rows of Shop\.orders .*Shop\.orders\[0\]\.cents is None"):
-            await service.deploy(second["Shop"])
-        await first["fill_all"](cluster.node(2))
+        await cluster.sleep(2)
         await service.deploy(second["Shop"])
         service.caller = second["Shop"]
         await service.deploy(third["Shop"])
@@ -115,11 +118,12 @@ def test_a_new_type_of_key_gets_a_new_table() -> None:
     async def story() -> None:
         service = Service(cluster, old)
         await service.deploy(new["Shop"])
-        assert not await cluster.node(1).read(new["Shop"].is_filled())
-        await new["fill_all"](cluster.node(2))
+        await service.deploy(old)
+        await service.deploy(new["Shop"])
+        await cluster.sleep(2)
+        await service.deploy(release(BOTH_UNITS + filled(BOTH_KEYS))["Shop"])
         shop = await service.end()
         assert dict(shop.orders_by_code) == {f"A-{number}": each for number, each in shop.orders.items()}
-        assert shop.is_filled()
 
     with SimCluster(old) as cluster:
         cluster.run(story())
@@ -128,7 +132,7 @@ def test_a_new_type_of_key_gets_a_new_table() -> None:
 def test_a_restored_group_asks_for_the_release_that_fills_its_new_table() -> None:
     old, first = release(FIRST)["Shop"], release(BOTH_UNITS + BOTH_KEYS)
     last = release(
-        BOTH_UNITS + BOTH_KEYS.replace("class Shop", '@paxos.retired("orders")\nclass Shop'),
+        BOTH_UNITS + BOTH_KEYS.partition("    @paxos.backfill")[0].replace("class Shop", '@paxos.retired("orders")\nclass Shop'),
         ("    orders: paxos.Table[int, Order]\n    orders_by", "    orders_by"), ("None = None", "None = 7"),
     )["Shop"]  # fmt: skip
 
@@ -142,7 +146,8 @@ def test_a_restored_group_asks_for_the_release_that_fills_its_new_table() -> Non
                 made = await GroupRestore(partial(call, client), source, "back").run(last)
                 assert "not show orders, and no command has filled Order.cents, orders_by_code" in str(made.warning)
                 assert "Order.cents = 7 here, but the first default of that name was None" in str(made.warning)
-        await first["fill_all"]((await cluster.deploy(1, first["Shop"])).group("back"))
+        await (await cluster.deploy(1, first["Shop"])).wait_ready(timeout=60)
+        await cluster.sleep(2)
         await (await cluster.deploy(1, last)).wait_ready(timeout=60)
         shop = cluster.machine(1, group="back")
         # The last release was the first to bring this group the field, so its default counts, as backup.md says.
