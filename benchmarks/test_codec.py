@@ -85,7 +85,10 @@ def _values(kind: str) -> bytes:
 
 @pytest.mark.parametrize("kind", ["json", "hexadecimal", "random"])
 def test_zstd(benchmark: BenchmarkFixture, kind: str) -> None:
-    """The cost of compressing values of the log in transit, which is not done: see docs/internals/benchmarks.md."""
+    """The cost of compressing the values that a node fetches from the log of another node, which is not done.
+
+    It would take most of the time of the engine's thread, which also serves the clients, and would help only on slow networks.
+    """
     data = _values(kind)
     compressor = zstandard.ZstdCompressor(level=1)
     benchmark.group = "zstd"

@@ -2,7 +2,6 @@
 
 So Python has a large share in the time per value: a call, a list, and for each effect a tuple with a copy of the bytes.
 ``empty_call_ns`` is the time of a step without effects, the least that each of ``calls_per_value`` costs.
-docs/internals/benchmarks.md says how much of the time Python takes.
 """
 
 import gc

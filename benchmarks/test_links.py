@@ -1,4 +1,8 @@
-"""Three nodes with distance and thin links between them. ``harness/situations.py`` has the situations."""
+"""Three nodes with distance and thin links between them. ``harness/situations.py`` has the situations.
+
+A TCP proxy between the nodes delays the bytes, and limits the rate of each link in each direction. It loses no packets,
+and TCP itself sees no delay. It ignores packet headers, so real links carry more idle traffic and fewer values.
+"""
 
 from collections.abc import Callable
 from pathlib import Path

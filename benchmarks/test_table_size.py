@@ -2,6 +2,9 @@
 
 One thread plays a leader without a log: it runs each write set on the tentative state, and applies it. The rows are dataclasses
 with an index, under scattered keys. All times are processor times in µs.
+
+Two operations miss the goal: the first write after idle time, and the moment when the leader shares its blocks with
+the applied state again. In both, the leader frees the blocks that it has changed.
 """
 
 import itertools

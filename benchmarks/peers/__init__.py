@@ -1,1 +1,1 @@
-"""Measures the library and other systems side by side: ``make peers``. See docs/explanation/peers.md."""
+"""Measures the library and other systems side by side: ``make peers``. See docs/internals/benchmarks.md."""

@@ -16,14 +16,15 @@ from paxos import Tuning
 from paxos.cli.bench import BenchFailed
 from paxos.config import Options
 
-from . import plots, sharing, tables
+from . import operations, page, plots, sharing, tables
 from .features.catalog import COMMAND_LINE, FEATURES, INTERFACES, ROWS, SIZE_FACTOR
 from .features.rounds import FEATURE_WINDOWS, FeatureRun
 from .links import compare
 from .loads import ALONE, LOADS, LONG, MIXES, WAREHOUSES
+from .operations import OPERATIONS
 from .programs import BUILD, TOP, Missing
-from .results import Results
-from .rounds import Run, new_results
+from .results import PARTS, Results
+from .rounds import Run, add_floor, new_results
 from .systems import PEERS, System, in_order, ours
 from .tpcc.rounds import TpccRun
 from .workers import WorkerRun
@@ -31,8 +32,6 @@ from .workers import WorkerRun
 OURS = ours("", TOP, {})
 #: Published figures are medians of at least so many windows.
 WINDOWS = 5
-#: The fields of ``Results`` that can be measured and published alone.
-PARTS = ("tpcc", "workers", "features", "batches")
 TPCC_PARTS = (ALONE, *WAREHOUSES)
 ALL_INTERFACES = (*INTERFACES, COMMAND_LINE)
 FOLDER = click.Path(file_okay=False, path_type=Path)
@@ -107,15 +106,28 @@ def check_features(run: Results) -> None:
                 )
 
 
+def check_operations(run: Results) -> None:
+    if run.scale < 1:
+        raise click.ClickException("The documents are unchanged: --publish needs --operations without --scale.")
+    for name, (_, rows) in OPERATIONS.items():
+        for figure in (figure for _, _, *figures in rows for figure in figures):
+            if not run.systems[operations.SYSTEM].all(name, figure):
+                raise click.ClickException(
+                    f"The documents are unchanged: {name} lacks the figure {figure!r}. --publish needs a complete run."
+                )
+
+
 def write_documents(results: Results) -> None:
     """Publishes the parts that have run. The others keep their figures."""
-    folder = TOP / "docs/explanation/peers"
+    folder = TOP / "docs/internals/benchmarks"
     published = msgspec.json.decode((folder / "results.json").read_bytes(), type=Results)
     parts = {name: part for name in PARTS if (part := getattr(results, name))}
     if problems := [problem for part in parts.values() for problem in part.problems]:
         raise click.ClickException(f"The documents are unchanged: {problems[0]}")
     if results.features:
         check_features(results.features)
+    if results.operations:
+        check_operations(results.operations)
     for name, load in tables.BATCH_WINDOWS if results.batches else ():
         check_complete(results.batches, {name: [load]})
     if tpcc := results.tpcc:
@@ -126,18 +138,19 @@ def write_documents(results: Results) -> None:
         )
     if results.systems:
         loads = {name: system.loads for name, system in (OURS | PEERS).items()}
-        check_complete(results, loads)
+        apart = tables.BATCH_WINDOWS if results.batches else ()
+        check_complete(results, {name: [load for load in loads[name] if (name, load) not in apart] for name in loads})
         results = msgspec.structs.replace(
             results, systems={name: each for name, each in results.systems.items() if name in loads}
         )
-        plots.draw(results, folder)
         published.batches = None  # this run has newer figures
     kept = {name: getattr(published, name) for name in PARTS}
     results = msgspec.structs.replace(results if results.systems else published, **kept | parts)
     results.save(folder / "results.json")
-    for page in (TOP / "README.md", folder.with_suffix(".md"), folder.with_name("features.md")):
-        page.write_text(tables.fill(page.read_text(), results))
-    print(f"README.md and the pages in {folder.parent} have the new results.")
+    plots.draw(results, folder)
+    for path in TOP / "README.md", folder.with_suffix(".md"):
+        path.write_text(page.fill(path.read_text(), results))
+    print(f"README.md and {folder}.md have the new results.")
 
 
 def refuse_options(names: Collection[str], reason: str) -> None:
@@ -148,12 +161,10 @@ def refuse_options(names: Collection[str], reason: str) -> None:
 
 def report(results: Results, out: Path) -> None:
     if results.systems:
-        parts = (tables.details, tables.conditions, tables.calls, tables.services, tables.batches, tables.long)
+        parts = (tables.details, tables.conditions, tables.versions, tables.calls, tables.services, tables.long)
         print(*(part(results) for part in parts), *results.problems, sep="\n\n")
-        plots.draw(results, out)
-        print(f"\nThe plots are in {out}.\n")
-    if results.batches:
-        print(tables.batches(results), *results.batches.problems, sep="\n\n")
+    if results.systems or results.batches:
+        print(tables.batches(results), *(results.batches.problems if results.batches else ()), sep="\n\n")
     if results.features:
         parts = (tables.features, tables.features_against_own, tables.features_details)
         print(*(part(results) for part in parts), *results.features.problems, sep="\n\n")
@@ -161,6 +172,10 @@ def report(results: Results, out: Path) -> None:
         print(tables.workers_details(results), tables.workers(results), *results.workers.problems, sep="\n\n")
     if results.tpcc:
         print(tables.tpcc_details(results), tables.tpcc(results), *results.tpcc.problems, sep="\n\n")
+    if run := results.operations:
+        print(tables.operations(results, run.systems[operations.SYSTEM].windows), *run.problems, sep="\n\n")
+    plots.draw(results, out)
+    print(f"\nThe plots are in {out}.")
 
 
 def run_links(data: Path) -> NoReturn:
@@ -196,6 +211,8 @@ Examples:
   make peers ARGS="--loads long --long 60"
   make peers ARGS="--workers --publish"
   make peers ARGS="--workers lone,requests --scale 0.1"
+  make peers ARGS="--operations --publish"
+  make peers ARGS="--operations killed,silent"
   make peers ARGS="--sharing --checkout ../before"
   make peers ARGS="--systems asyncio,uvloop,dragonboat --loads 1,1000"
   make peers ARGS="--checkout ../before --systems asyncio,other-asyncio"
@@ -221,10 +238,12 @@ Examples:
               help="Measure only TPC-C, or some of its parts: alone (beside sqlite3), 1 and 4 (warehouses).")  # fmt: skip
 @click.option("--workers", is_flag=False, flag_value=",".join(MIXES), metavar="[A,B]",
               help=f"Measure only the workers beside PostgreSQL, or some of their loads: {', '.join(MIXES)}.")  # fmt: skip
+@click.option("--operations", "situations", is_flag=False, flag_value=",".join(OPERATIONS), metavar="[A,B]",
+              help=f"Run only the benchmarks that operators plan with, or some of them: {', '.join(OPERATIONS)}.")  # fmt: skip
 @click.option("--sharing", "shared_rows", is_flag=True,
               help="Measure only the costs of a node that shares its rows, beside those of --checkout.")  # fmt: skip
 @click.option("--scale", type=click.FloatRange(0.001, 1), default=1, show_default=True,
-              help="Size of a warehouse, and of the table of the workers.")  # fmt: skip
+              help="Size of a warehouse, and of the table of the workers. Below 1, --operations is only a trial.")  # fmt: skip
 @click.option("--checkout", type=click.Path(exists=True, file_okay=False, path_type=Path),
               help="Add another built checkout, as the systems other-asyncio, other-serve-asyncio and so on.")  # fmt: skip
 @click.option("--option", multiple=True, metavar="NAME=VALUE",
@@ -248,6 +267,7 @@ def main(
     tpcc: str | None,
     workers: str | None,
     features: str | None,
+    situations: str | None,
     interfaces: str | None,
     rows: int,
     shared_rows: bool,
@@ -274,9 +294,12 @@ def main(
         else:
             data.mkdir(parents=True, exist_ok=True)
             file = out / "results.json"
-            everything = not (tpcc or workers or features or any(chosen.values()))
+            alone = tpcc or workers or features or situations
+            everything = not (alone or any(chosen.values()))
             if tpcc:
                 refuse_options(chosen, "--tpcc has its own systems and loads.")
+            if situations:
+                refuse_options(chosen, "--operations has its own systems and loads.")
             if workers:
                 refuse_options(chosen.keys() - {"checkout"}, "--workers has its own systems and loads.")
             if features or chosen["batches"]:
@@ -287,7 +310,7 @@ def main(
             if chosen["batches"]:
                 results.batches = Run(select(**chosen), windows, seconds, warmup, long, data, file).measure()
                 results.save(file)
-            elif not (tpcc or workers or features):
+            elif not alone:
                 results = Run(select(**chosen), windows, seconds, warmup, long, data, file).measure()
             if features or everything:
                 names, ways = pick("--features", features, FEATURES), pick("--interfaces", interfaces, ALL_INTERFACES)
@@ -300,6 +323,12 @@ def main(
             if tpcc or everything:
                 results.tpcc = TpccRun(pick("--tpcc", tpcc, TPCC_PARTS), scale, windows, seconds, data).measure()
                 results.save(file)
+            if situations or everything:
+                names, run = pick("--operations", situations, OPERATIONS), new_results(seconds)
+                run.scale = scale
+                add_floor(run, data)
+                results.operations = operations.measure(run, names, data)
+                results.save(file)
     except msgspec.DecodeError as error:
         raise click.BadParameter(f"{show.name} has no results of this command: {error}", param_hint="--show") from None
     except (BenchFailed, Missing, OSError) as error:
@@ -311,7 +340,7 @@ def main(
     report(results, out)
     if publish:
         write_documents(results)
-    sys.exit(1 if any(part and part.problems for part in (results, *(getattr(results, name) for name in PARTS))) else 0)
+    sys.exit(1 if any(run.problems for run in results.runs()) else 0)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,7 @@
-"""Starts the processes of a system, and measures windows of load on them."""
+"""Starts the processes of a system, and measures windows of load on them.
+
+The latencies come from at most 32 callers. PySyncObj and ``redis-benchmark`` time all their callers.
+"""
 
 import asyncio
 import contextlib

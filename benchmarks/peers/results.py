@@ -6,6 +6,9 @@ from pathlib import Path
 
 import msgspec
 
+#: The fields of ``Results`` that can be measured and published alone.
+PARTS = ("tpcc", "workers", "features", "batches", "operations")
+
 
 class Measured(msgspec.Struct):
     """One system. ``windows`` has the figures of each window, by the name of the load."""
@@ -13,6 +16,11 @@ class Measured(msgspec.Struct):
     title: str
     version: str
     windows: dict[str, list[dict[str, float]]] = msgspec.field(default_factory=dict)
+
+    @property
+    def is_ours(self) -> bool:
+        """Whether this is the library, of this checkout or another one."""
+        return self.title.startswith(("this library", "paxos run", "other"))
 
     def add(self, load: str, window: dict[str, float]) -> None:
         self.windows.setdefault(load, []).append({figure: round(value, 4) for figure, value in window.items()})
@@ -46,6 +54,12 @@ class Results(msgspec.Struct):
     """So can the features."""
     batches: Results | None = None
     """So can the loads of ``--batches``. None: their figures are among the others."""
+    operations: Results | None = None
+    """So can the benchmarks of ``--operations``. A ``scale`` below 1 marks a run whose times mean nothing."""
+
+    def runs(self) -> list[Results]:
+        """Returns this run, and those of its parts."""
+        return [self, *(part for name in PARTS if (part := getattr(self, name)))]
 
     def save(self, path: Path) -> None:
         path.write_bytes(msgspec.json.encode(self) + b"\n")

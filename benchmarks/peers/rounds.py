@@ -5,11 +5,13 @@ import datetime
 import importlib.metadata
 import os
 import platform
+import re
 import tempfile
 import time
 from dataclasses import dataclass
 from pathlib import Path
 
+import psutil
 from rich.console import Console
 from rich.progress import Progress
 
@@ -27,9 +29,11 @@ console = Console(stderr=True, markup=False, highlight=False, soft_wrap=True)
 
 
 def new_results(seconds: float) -> Results:
+    model = re.search(r"model name\s*: (.+)", Path("/proc/cpuinfo").read_text())
+    processor = re.sub(r"\((R|TM)\)", "", model[1]) if model else platform.machine()
     machine = (
-        f"{len(os.sched_getaffinity(0))} cores ({platform.machine()}), Python {platform.python_version()} "
-        f"and uvloop {importlib.metadata.version('uvloop')}"
+        f"{len(os.sched_getaffinity(0))} cores ({processor}), {psutil.virtual_memory().total / 2**30:.0f} GiB, "
+        f"Python {platform.python_version()} and uvloop {importlib.metadata.version('uvloop')}"
     )
     return Results(str(datetime.date.today()), machine, seconds)
 

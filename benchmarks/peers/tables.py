@@ -1,14 +1,14 @@
-"""Makes Markdown tables from the results, for the terminal and for the documents."""
+"""Makes Markdown tables from the results, for the terminal. ``page`` has those of the documents."""
 
 import itertools
 import math
-import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 
 from harness.load import SLOW, SLOW_CALL
 
 from .features.catalog import COMMAND_LINE, FEATURES, INTERFACES
 from .loads import ALONE, LOADS, LONG, MIXES, TPCC_CALLERS, WAREHOUSES, WORKER_ROWS
+from .operations import OPERATIONS, SYSTEM
 from .results import Measured, Results, median
 
 TIMES = "\N{MULTIPLICATION SIGN}"
@@ -32,8 +32,6 @@ SERVICES = (
 #: The loads of ``--batches``. Each has our load of ``execute``, and the peer with its load.
 BATCHES = (("1", "dragonboat", "1"), ("many", "dragonboat", "1000"), ("groups100", "dragonboat-groups", "groups100"))
 BATCH_WINDOWS = {window for load, *peer in BATCHES for window in (("execute", load), tuple(peer))}
-#: The loads of the workers that the README shows.
-WORKERS_SUMMARY = ("requests", "leases", "lone", "half", "half-slow", "requests-far", "lone-far")
 #: All systems, each with a load, that the table of calls needs.
 CALL_WINDOWS = {window for row in CALL_RATIOS for window in row[1:3]}
 YARDSTICKS = {"asyncio": "`propose(bytes)`", "threads": "`propose(bytes)`", "execute": "`execute`"}
@@ -109,7 +107,15 @@ def batches(results: Results) -> str:
 def long(results: Results) -> str:
     runs = [(system.title, run) for system in results.systems.values() for run in system.windows.get(LONG, [])]
     rows = [
-        ["a long run", "s", "checkpoints", "median second", "worst second", "longest call: ms", "MB: start, end, most"]
+        [
+            "a long run",
+            "seconds",
+            "checkpoints",
+            "values in the median second",
+            "in the worst second",
+            "longest call: ms",
+            "MB: start, end, most",
+        ]
     ]
     for title, run in runs:
         share = ratio(run["worst_per_s"], run["values_per_s"])
@@ -141,28 +147,13 @@ def details(results: Results) -> str:
     return "\n\n".join(parts)
 
 
-def summary(results: Results) -> str:
-    columns = {
-        "1 call: p50 ms": ("1", "p50_ms"),
-        "100 calls: values/s": ("100",),
-        "1,000 calls: values/s": ("1000",),
-        "16 calls of 256 KiB: values/s": ("256k",),
-    }
-    rows = [
-        [system.title, *(number(system.median(*cell)) for cell in columns.values())]
-        for system in results.systems.values()
-        if "1" in system.windows
-    ]
-    return table([["system", *columns], *rows])
-
-
-def _beside_postgresql(results: Results, loads: Iterable[str], columns: Mapping[str, tuple[str, float]]) -> str:
-    """A cell of ``columns`` has our figure, and then that of PostgreSQL."""
+def workers(results: Results) -> str:
+    """A cell with two figures has ours, and then that of PostgreSQL."""
     if not (run := results.workers):
         return NO_WORKERS
+    columns = {"read: p50 µs": ("read_p50_ms", 1000), "write: p99 ms": ("write_p99_ms", 1)}
     rows = [["8 worker processes", "calls/s", "PostgreSQL", "ratio", *columns]]
-    for load in loads:
-        title, mix = MIXES[load]
+    for load, (title, mix) in MIXES.items():
         both = ("workers", load), ("postgresql-workers", mix.peer or load)
         ours, theirs = (measured(run, *each) for each in both)
         cells = [
@@ -170,15 +161,6 @@ def _beside_postgresql(results: Results, loads: Iterable[str], columns: Mapping[
         ]
         rows.append([title, number(ours), number(theirs), ratio(ours, theirs), *cells])
     return table(rows)
-
-
-def workers(results: Results) -> str:
-    columns = {"read: p50 µs": ("read_p50_ms", 1000), "write: p99 ms": ("write_p99_ms", 1)}
-    return _beside_postgresql(results, MIXES, columns)
-
-
-def workers_summary(results: Results) -> str:
-    return _beside_postgresql(results, WORKERS_SUMMARY, {})
 
 
 def workers_details(results: Results) -> str:
@@ -204,11 +186,7 @@ def workers_details(results: Results) -> str:
 
 
 def floor(results: Results) -> str:
-    ours, theirs = (1e6 / measured(results, system, "1000") for system in ("execute", "dragonboat"))
-    return (
-        f"With 1,000 calls in flight, `execute` ends a call every {number(ours)} µs, and dragonboat every {number(theirs)} µs.\n"
-        f"A call that only awaits a plain future takes **{number(median(results.task_us))} µs in asyncio alone**."
-    )
+    return f"A call that only awaits a plain future takes {number(median(results.task_us))} µs in asyncio alone."
 
 
 def conditions(results: Results) -> str:
@@ -275,28 +253,57 @@ def _times(value: float) -> str:
     return "-" if math.isnan(value) else f"{number(value)} {TIMES}"
 
 
-def _interfaces_of(run: Results, name: str) -> list[str]:
-    return [each for each in FEATURES[name].interfaces if not math.isnan(_cost(run, each, name))]
+class FeatureCost:
+    """The figures of one feature, for one item. A figure without an interface is that of the last one that has run."""
+
+    def __init__(self, run: Results, name: str) -> None:
+        self._run, self._large = run, f"{name} large"
+        self.name, self.feature = name, FEATURES[name]
+        self.interfaces = [each for each in self.feature.interfaces if not math.isnan(_cost(run, each, name))]
+
+    def size(self) -> str:
+        return f"{measured(self._run, self.interfaces[-1], self._large, 'size'):,.0f} {self.feature.counted}"
+
+    def ours(self, interface: str = "") -> float:
+        return _cost(self._run, interface or self.interfaces[-1], self.name)
+
+    def theirs(self, interface: str = "") -> float:
+        return _cost(self._run, self.feature.peer_of(interface or self.interfaces[-1]), self.name)
+
+    def ratios(self) -> dict[str, float]:
+        return {each: self.ours(each) / self.theirs(each) for each in self.interfaces}
+
+    def growth(self) -> dict[str, float]:
+        return {each: self.ours(each) / _cost(self._run, each, self.name, "small") for each in self.interfaces}
+
+    def counts(self) -> list[str]:
+        """Returns the round trips and the syncs."""
+        system = self._run.systems[self.interfaces[-1]]
+        counts = [system.median(self._large, each) for each in ("rtts_per_1000", "syncs_per_1000")]
+        return ["< 0.001" if 0 < count < 1 else number(count / 1000) if count else "0" for count in counts]
+
+    def memory(self) -> tuple[float, float]:
+        """Returns the bytes and their growth, each for the worst interface. NaN: the feature needs little memory."""
+        systems, loads = [self._run.systems[each] for each in self.interfaces], (self._large, f"{self.name} small")
+        if (
+            not self.feature.is_bulk
+            or max(max(each.all(loads[0], "peak_bytes")) for each in systems) <= LEAST_PEAK_BYTES
+        ):
+            return math.nan, math.nan
+        at_large, at_small = (max(_bytes_per_item(each, load) for each in systems) for load in loads)
+        return at_large, at_large / at_small
 
 
-def _memory(run: Results, name: str) -> tuple[float, float]:
-    """Returns the bytes for an item and their growth, each for the worst interface. NaN: the feature needs little memory."""
-    systems, large, small = [run.systems[each] for each in _interfaces_of(run, name)], f"{name} large", f"{name} small"
-    if not FEATURES[name].is_bulk or max(max(each.all(large, "peak_bytes")) for each in systems) <= LEAST_PEAK_BYTES:
-        return math.nan, math.nan
-    at_large, at_small = (max(_bytes_per_item(each, load) for each in systems) for load in (large, small))
-    return at_large, at_large / at_small
+def feature_costs(run: Results) -> list[FeatureCost]:
+    return [cost for name in FEATURES if (cost := FeatureCost(run, name)).interfaces]
 
 
-def _feature_row(run: Results, name: str, used: list[str]) -> list[str]:
-    feature, shown = FEATURES[name], used[-1]
-    ratios = {each: _cost(run, each, name) / _cost(run, feature.peer_of(each), name) for each in used}
-    growth = max(_cost(run, each, name) / _cost(run, each, name, "small") for each in used)
+def _feature_row(cost: FeatureCost) -> list[str]:
+    feature, ratios = cost.feature, cost.ratios()
     return [
-        feature.title, f"{measured(run, shown, f'{name} large', 'size'):,.0f} {feature.counted}", feature.peer,
-        f"{number(_cost(run, shown, name))}; {number(_cost(run, feature.peer_of(shown), name))} a {feature.item}",
+        feature.title, cost.size(), feature.peer, f"{number(cost.ours())}; {number(cost.theirs())} a {feature.item}",
         *(_times(ratios.get(each, math.nan)) for each in (*INTERFACES, COMMAND_LINE)),
-        f"{_times(growth)}; {_times(_memory(run, name)[1])}",
+        f"{_times(max(cost.growth().values()))}; {_times(cost.memory()[1])}",
     ]  # fmt: skip
 
 
@@ -304,7 +311,7 @@ def features(results: Results) -> str:
     if not (run := results.features):
         return NO_FEATURES
     rows = [["feature", "size", "peer", "processor µs", *INTERFACES, COMMAND_LINE, "growth: time; memory"]]
-    rows += [_feature_row(run, name, used) for name in FEATURES if (used := _interfaces_of(run, name))]
+    rows += map(_feature_row, feature_costs(run))
     used = ", ".join(dict.fromkeys(f"{system.title} {system.version}" for system in run.systems.values()))
     return (
         f"{table(rows, texts=3)}\n\n{conditions(run)}\nThe versions were: {used}.\n"
@@ -316,13 +323,8 @@ def features_details(results: Results) -> str:
     if not (run := results.features):
         return NO_FEATURES
     rows = [["feature", "item", "round trips", "syncs", "bytes of memory"]]
-    for name, feature in FEATURES.items():
-        if used := _interfaces_of(run, name):
-            counts = [
-                run.systems[used[-1]].median(f"{name} large", each) for each in ("rtts_per_1000", "syncs_per_1000")
-            ]
-            cells = ["< 0.001" if 0 < count < 1 else number(count / 1000) if count else "0" for count in counts]
-            rows.append([feature.title, feature.item, *cells, number(_memory(run, name)[0])])
+    for cost in feature_costs(run):
+        rows.append([cost.feature.title, cost.feature.item, *cost.counts(), number(cost.memory()[0])])
     return table(rows, texts=2)
 
 
@@ -331,37 +333,17 @@ def features_against_own(results: Results) -> str:
         return NO_FEATURES
     rows = [["feature", "compared with", *INTERFACES]]
     for name, feature in FEATURES.items():
-        if feature.yardstick and _interfaces_of(run, name):
+        if feature.yardstick and FeatureCost(run, name).interfaces:
             ratios = [_cost(run, each, name) / _cost(run, each, feature.yardstick) for each in INTERFACES]
             rows.append([feature.title, FEATURES[feature.yardstick].title, *map(_times, ratios)])
     return table(rows, texts=2)
 
 
-def fill(document: str, results: Results) -> str:
-    """Replaces the text between ``<!-- peers: NAME -->`` and ``<!-- end -->`` by what the function NAME returns."""
-    known = (
-        calls,
-        services,
-        batches,
-        features,
-        features_against_own,
-        features_details,
-        long,
-        details,
-        summary,
-        workers,
-        workers_summary,
-        workers_details,
-        floor,
-        conditions,
-        versions,
-        tpcc,
-        tpcc_details,
-    )
-    parts = {part.__name__: part for part in known}
-    return re.sub(
-        r"(<!-- peers: (\w+) -->).*?(<!-- end -->)",
-        lambda found: f"{found[1]}\n\n{parts[found[2]](results)}\n\n{found[3]}",
-        document,
-        flags=re.DOTALL,
-    )
+def operations(results: Results, names: Iterable[str] = OPERATIONS) -> str:
+    system = results.operations.systems[SYSTEM] if results.operations else Measured("", "")
+    rows = [["situation", "result"]]
+    for name in names:
+        for title, text, *figures in OPERATIONS[name][1]:
+            shown = text.format(*(number(system.median(name, figure)) for figure in figures))
+            rows.append([title, shown if name in system.windows else "not measured"])
+    return table(rows, texts=2)

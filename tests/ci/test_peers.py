@@ -4,10 +4,12 @@ import importlib
 import itertools
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
 from pathlib import Path
+from types import ModuleType
 
 import click
 import msgspec
@@ -18,6 +20,8 @@ from nodes import Journal, book
 from sources import TOP
 
 pytestmark = pytest.mark.slow
+
+PAGE, RESULTS = "docs/internals/benchmarks.md", "docs/internals/benchmarks/results.json"
 
 
 def peers(folder: Path, *arguments: str, **environment: str) -> subprocess.CompletedProcess[str]:
@@ -34,18 +38,30 @@ def peers(folder: Path, *arguments: str, **environment: str) -> subprocess.Compl
     )
 
 
+def words_of(text: str) -> str:
+    return " ".join(text.replace("\N{MULTIPLICATION SIGN}", "x").split())
+
+
+def published(top: Path, monkeypatch: pytest.MonkeyPatch) -> tuple[ModuleType, ModuleType, Path]:
+    """Lets ``--publish`` write to a copy of the documents without plots. Returns two modules, and the copy of the results."""
+    monkeypatch.syspath_prepend(TOP)
+    monkeypatch.syspath_prepend(TOP / "benchmarks")
+    main, tables = importlib.import_module("peers.__main__"), importlib.import_module("peers.tables")
+    monkeypatch.setattr(main, "TOP", top)
+    (top / RESULTS).parent.mkdir(parents=True)
+    for name in "README.md", PAGE, RESULTS:
+        shutil.copy(TOP / name, top / name)
+    return main, tables, top / RESULTS
+
+
 def test_a_page_gets_medians_with_two_digits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.syspath_prepend(TOP / "benchmarks")
-    tables = importlib.import_module("peers.tables")
-    windows = {
-        "1": [{"p50_ms": 0.596}],
-        "100": [{"values_per_s": rate} for rate in (1, 37_649, 900_000)],
-        "1000": [{"values_per_s": 9.97}],
-    }
+    tables, pages = importlib.import_module("peers.tables"), importlib.import_module("peers.page")
+    windows = {"1": [{"values_per_s": 9.97}], "1000": [{"values_per_s": rate} for rate in (1, 37_649, 900_000)]}
     results = tables.Results("", "", 1, systems={"etcd": tables.Measured("etcd", "", windows)})
-    page = tables.fill("before <!-- peers: summary --> old <!-- end --> after", results)
+    page = pages.fill("before <!-- peers: summary --> old <!-- end --> after", results)
     assert "old" not in page
-    assert page.splitlines()[4].replace("|", "").split() == ["etcd", "0.60", "38,000", "10", "-"]
+    assert "| dragonboat | - | - | | etcd | 10 | 38,000 |" in words_of(page)
 
 
 def test_the_workers_and_the_floor_have_their_own_figures(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -56,19 +72,15 @@ def test_the_workers_and_the_floor_have_their_own_figures(monkeypatch: pytest.Mo
     for name, rates in {
         "workers": {"requests": 6000, "lone": 3600, "half-slow": 700},
         "postgresql-workers": {"lone": 3000, "half-slow": 1400},
-        "execute": {"1000": 125_000},
-        "dragonboat": {"1000": 100_000},
     }.items():
         windows = {
             load: [{"values_per_s": rate, "read_p50_ms": 60 / rate, "write_p99_ms": 12}] for load, rate in rates.items()
         }
-        (run if "workers" in name else results).systems[name] = tables.Measured(name, "", windows)
-    page = tables.fill("<!-- peers: workers --><!-- end --><!-- peers: floor --><!-- end -->", results)
-    words = " ".join(page.replace(tables.TIMES, "x").split())
+        run.systems[name] = tables.Measured(name, "", windows)
+    words = words_of(tables.workers(results) + tables.floor(results))
     assert "five in a request | 6,000 | 3,000 | 2.0 x | 10; 20 | 12; 12 |" in words
     assert "90 % lone reads | 3,600 | 3,000 | 1.2 x |" in words
     assert "50 % reads; slow disk | 700 | 1,400 | 0.5 x |" in words
-    assert "every 8.0 µs, and dragonboat every 10 µs" in words
     assert "5.2 µs in asyncio" in words
 
 
@@ -150,17 +162,12 @@ def test_tpcc_runs_beside_postgresql(tmp_path: Path) -> None:
     systems = json.loads((tmp_path / "results.json").read_text())["tpcc"]["systems"]
     assert list(systems) == ["tables", "sqlite3", "client", "postgresql", "node"]
     assert systems["client"]["windows"]["4x64"][0].keys() >= {"rtts_per_value", "syncs_per_value"}
-    assert [path.name for path in tmp_path.iterdir()] == ["results.json"]
+    assert {path.name for path in tmp_path.iterdir()} == {"results.json", "tpcc.png"}
 
 
 @pytest.mark.programs
 def test_tpcc_is_published_alone_and_only_if_consistent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.syspath_prepend(TOP)
-    monkeypatch.syspath_prepend(TOP / "benchmarks")
-    main, tables = importlib.import_module("peers.__main__"), importlib.import_module("peers.tables")
-    monkeypatch.setattr(main, "TOP", tmp_path)
-    shutil.copy(TOP / "README.md", tmp_path)
-    file = shutil.copytree(TOP / "docs/explanation", tmp_path / "docs/explanation") / "peers/results.json"
+    main, tables, file = published(tmp_path, monkeypatch)
     expected = msgspec.json.decode(file.read_bytes(), type=tables.Results)
     run = expected.tpcc = tables.Results("", "", 1, problems=["inconsistent"])
     for name, rates in {
@@ -174,19 +181,15 @@ def test_tpcc_is_published_alone_and_only_if_consistent(tmp_path: Path, monkeypa
     run.problems.clear()
     main.write_documents(tables.Results("", "", 1, tpcc=run))
     assert msgspec.json.decode(file.read_bytes(), type=tables.Results) == expected
-    words = " ".join((tmp_path / "docs/explanation/peers.md").read_text().split())
+    assert file.with_name("tpcc.png").exists()
+    words = words_of(tables.tpcc(expected))
     assert "1 warehouse, 1 caller | 10 | 20 | 0.5" in words
     assert "1 warehouse, the best rate of each | 90 | 30 | 3.0" in words
 
 
 @pytest.mark.programs
 def test_the_workers_are_published_alone_and_only_if_complete(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.syspath_prepend(TOP)
-    monkeypatch.syspath_prepend(TOP / "benchmarks")
-    main, tables = importlib.import_module("peers.__main__"), importlib.import_module("peers.tables")
-    monkeypatch.setattr(main, "TOP", tmp_path)
-    shutil.copy(TOP / "README.md", tmp_path)
-    file = shutil.copytree(TOP / "docs/explanation", tmp_path / "docs/explanation") / "peers/results.json"
+    main, tables, file = published(tmp_path, monkeypatch)
     expected = msgspec.json.decode(file.read_bytes(), type=tables.Results)
     run = expected.workers = tables.Results("", "", 1)
     run.systems["workers"] = tables.Measured("", "", {load: [{"values_per_s": 30}] * 5 for load in main.MIXES})
@@ -196,20 +199,15 @@ def test_the_workers_are_published_alone_and_only_if_complete(tmp_path: Path, mo
     run.systems["postgresql-workers"] = tables.Measured("", "", windows)
     main.write_documents(tables.Results("", "", 1, workers=run))
     assert msgspec.json.decode(file.read_bytes(), type=tables.Results) == expected
-    for page in "README.md", "docs/explanation/peers.md":
-        assert "five in a request | 30 | 10 | 3.0" in " ".join((tmp_path / page).read_text().split())
+    assert "five in a request | 30 | 10 |" in words_of((tmp_path / "README.md").read_text())
+    assert file.with_name("workers.png").exists()
 
 
 @pytest.mark.programs
 def test_features_and_batches_are_published_alone_and_only_if_complete(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.syspath_prepend(TOP)
-    monkeypatch.syspath_prepend(TOP / "benchmarks")
-    main, tables = importlib.import_module("peers.__main__"), importlib.import_module("peers.tables")
-    monkeypatch.setattr(main, "TOP", tmp_path)
-    shutil.copy(TOP / "README.md", tmp_path)
-    file = shutil.copytree(TOP / "docs/explanation", tmp_path / "docs/explanation") / "peers/results.json"
+    main, tables, file = published(tmp_path, monkeypatch)
     expected = msgspec.json.decode(file.read_bytes(), type=tables.Results)
     features, batches = expected.features, expected.batches = tables.Results("", "", 1, 5), tables.Results("", "", 1, 5)
     results = tables.Results("", "", 1, features=features, batches=batches)
@@ -227,9 +225,46 @@ def test_features_and_batches_are_published_alone_and_only_if_complete(
         batches.systems.setdefault(system, tables.Measured(system, "")).windows[load] = windows
     main.write_documents(results)
     assert msgspec.json.decode(file.read_bytes(), type=tables.Results) == expected
-    pages = {name: (tmp_path / f"docs/explanation/{name}.md").read_text() for name in ("features", "peers")}
-    assert "`tables.get` | 10 rows | sqlite3 | 12; 4.0 a call | 3.0" in " ".join(pages["features"].split())
-    assert "lists of 100 in flight | `dragonboat` | 30; 20 |" in " ".join(pages["peers"].split())
+    assert "`tables.get` | 10 rows | sqlite3 | 12; 4.0 a call | 3.0" in words_of(tables.features(expected))
+    assert "lists of 100 in flight | `dragonboat` | 30; 20 |" in words_of(tables.batches(expected))
+    assert all(file.with_name(f"{name}.png").exists() for name in ("features", "groups"))
+
+
+@pytest.mark.programs
+@pytest.mark.processes
+def test_the_operations_run_and_only_a_full_run_is_published(
+    tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    folder = tmp_path_factory.mktemp("o")  # the path of a socket must be short
+    done = peers(folder, "--operations", "--scale=0.01")
+    assert done.returncode == 0, done.stderr + done.stdout
+    main, tables, _ = published(folder, monkeypatch)
+    results = msgspec.json.decode((folder / "results.json").read_bytes(), type=tables.Results)
+    with pytest.raises(click.ClickException, match="without --scale"):
+        main.write_documents(results)
+    results.operations.scale = 1
+    (killed,) = results.operations.systems["operations"].windows["killed"]
+    del killed["pause max ms"]
+    with pytest.raises(click.ClickException, match="killed lacks the figure 'pause max ms'"):
+        main.write_documents(results)
+    killed["pause max ms"] = 7654
+    main.write_documents(results)
+    page = (folder / PAGE).read_text()
+    assert "at most 7,700 ms" in page
+    assert all(title in page for _, rows in main.OPERATIONS.values() for title, *_ in rows)
+    assert "not measured" not in page
+
+
+@pytest.mark.programs
+def test_a_plot_marks_the_rows_where_a_peer_wins(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.syspath_prepend(TOP / "benchmarks")
+    plots = importlib.import_module("peers.plots")
+    rates = {"this library, slow": 20, "this library, fast": 80, "a slow peer": 10, "a fast peer": 40}
+    rows = [(plots.Measured(title, "", {"1": [{"values_per_s": rate}]}), "1") for title, rate in rates.items()]
+    figure = plots.loads_plot("", plots.Results("", "", 1), [plots.Section("", rows)], plots.USUAL)
+    colors = {words_of(text.get_text()): text.get_color() for text in figure.axes[0].texts}
+    assert [text for text, color in colors.items() if color == plots.LOSS] == ["20 (0.5 x)"]
+    assert "80 (2.0 x)" in colors
 
 
 @pytest.mark.programs
@@ -242,7 +277,7 @@ def test_each_feature_runs_through_each_interface(tmp_path: Path, monkeypatch: p
     for name, feature in importlib.import_module("peers.features.catalog").FEATURES.items():
         for interface, size in itertools.product(feature.interfaces, feature.sizes(10)):
             assert all(systems[each]["windows"][f"{name} {size}"] for each in (interface, feature.peer_of(interface)))
-    assert [path.name for path in tmp_path.iterdir()] == ["results.json"]
+    assert {path.name for path in tmp_path.iterdir()} == {"results.json", "features.png", "growth.png"}
 
 
 def test_a_long_run_counts_each_slow_call(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -258,23 +293,21 @@ def test_a_long_run_counts_each_slow_call(tmp_path: Path, monkeypatch: pytest.Mo
     assert tables.slow_calls({"max_ms": 70, load.SLOW + "apply": 2}).endswith(": apply (2).")
 
 
-@pytest.mark.programs
-def test_the_readme_has_the_rows_that_publish_writes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """``--publish`` replaces the table. So a row without a system would be lost, and each row must name its call."""
+def test_the_documents_have_the_published_results(monkeypatch: pytest.MonkeyPatch) -> None:
+    """``make peers ARGS="--show docs/internals/benchmarks/results.json --publish"`` renews them."""
     monkeypatch.syspath_prepend(TOP / "benchmarks")
-    systems = importlib.import_module("peers.systems")
-    titles = [
-        system.title
-        for system in systems.in_order(systems.ours("", TOP, {}) | systems.PEERS).values()
-        if "1" in system.loads
-    ]
-    table = (TOP / "README.md").read_text().partition("<!-- peers: summary -->")[2].partition("<!-- end -->")[0]
-    assert [row.split("|")[1].strip() for row in table.splitlines() if row.startswith("|")][2:] == titles
-    assert titles[:3] == [
-        "this library, execute(command), asyncio",
-        "dragonboat",
-        "this library, propose(bytes), asyncio",
-    ]
+    pages = importlib.import_module("peers.page")
+    results = msgspec.json.decode((TOP / RESULTS).read_bytes(), type=pages.Results)
+    readme, page = ((TOP / name).read_text() for name in ("README.md", PAGE))
+    assert pages.fill(readme, results) == readme
+    assert pages.fill(page, results) == page
+    assert set(re.findall(r"\w+\.png", page)) == {path.name for path in (TOP / RESULTS).parent.glob("*.png")}
+
+
+def test_the_page_names_each_file_of_benchmarks() -> None:
+    table = (TOP / PAGE).read_text().partition("| subject | NAME |")[2].partition("\n\n")[0]
+    files = {path.stem.removeprefix("test_") for path in TOP.glob("benchmarks/test_*.py")}
+    assert set(re.findall(r"`(\w+)`", table)) == files
 
 
 @pytest.mark.programs
@@ -298,4 +331,4 @@ def test_a_run_measures_what_it_can_and_names_the_rest(tmp_path: Path) -> None:
         ((window,),) = results["systems"][name]["windows"].values()
         assert window["memory_mb"] > 1
         assert window["values_per_s"] == pytest.approx(window.get("values", 0) / window["seconds"], rel=0.1)
-    assert {path.name for path in tmp_path.iterdir()} == {"other", "results.json", "throughput.png", "service.png"}
+    assert {path.name for path in tmp_path.iterdir()} == {"other", "results.json", "writes.png", "services.png"}

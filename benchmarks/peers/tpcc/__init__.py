@@ -1,1 +1,1 @@
-"""The workload of TPC-C on ``examples/tpcc.py``, PostgreSQL and sqlite3. docs/explanation/peers.md names its departures."""
+"""The workload of TPC-C on ``examples/tpcc.py``, PostgreSQL and sqlite3. docs/internals/benchmarks.md names its departures."""

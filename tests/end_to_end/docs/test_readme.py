@@ -52,8 +52,9 @@ def test_the_named_commands_and_files_exist() -> None:
 
 
 @pytest.mark.parametrize("page", ["README.md", "docs/explanation/comparison.md"])
-def test_quoted_figures_are_on_the_pages_of_the_benchmarks(page: str) -> None:
+def test_quoted_figures_are_on_the_page_of_the_benchmarks(page: str) -> None:
     """``make peers ARGS=--publish`` renews only the tables. This test names the figures that it has left behind."""
     figure = r"\b\d+(?:,\d{3})+\b|\b\d+\.\d+(?= ms)|\b\d+\.\d{2,3}(?= \N{MULTIPLICATION SIGN})"
-    measured = "".join((TOP / f"docs/{name}.md").read_text() for name in ("explanation/peers", "internals/benchmarks"))
-    assert set(re.findall(figure, (TOP / page).read_text())) <= set(re.findall(r"\d+(?:[.,]\d+)*", measured))
+    measured = (TOP / "docs/internals/benchmarks.md").read_text()
+    written = re.sub(r"<!-- peers: .*?<!-- end -->", "", (TOP / page).read_text(), flags=re.DOTALL)
+    assert set(re.findall(figure, written)) <= set(re.findall(r"\d+(?:[.,]\d+)*", measured))
