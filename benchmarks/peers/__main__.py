@@ -38,7 +38,7 @@ FOLDER = click.Path(file_okay=False, path_type=Path)
 
 
 def pick(option: str, given: str | None, known: Collection[str]) -> list[str]:
-    names = known if given is None else given.split(",")
+    names = known if given in (None, "all") else given.split(",")
     for name in names:
         if name not in known:
             raise click.BadParameter(f"{name!r} is unknown. Choose from: {', '.join(known)}", param_hint=option)
@@ -203,6 +203,7 @@ Examples:
   make peers
   make peers ARGS=--calls
   make peers ARGS=--links
+  make peers ARGS="--systems all --publish"
   make peers ARGS="--batches --publish"
   make peers ARGS="--features --publish"
   make peers ARGS="--features load.csv,new_index --rows 1000000"

@@ -41,13 +41,13 @@ def workers_summary(results: Results) -> str:
 
 def runs(results: Results) -> str:
     rows = [["part", "machine", "windows", "bare write; round trip, ms", "load average"]]
-    for name, run in {"the rest": results, **{f"`--{name}`": getattr(results, name) for name in PARTS}}.items():
+    for name, run in {"`--systems all`": results, **{f"`--{name}`": getattr(results, name) for name in PARTS}}.items():
         if run:
             windows = f"{run.rounds} of {run.seconds:g} s" if run.rounds else "-"
             windows += f", at {100 * run.scale:g} % of the size" if run.scale < 1 else ""
             floors = "; ".join(number(median(each)) for each in (run.write_ms, run.round_trip_ms))
             rows.append([name, run.machine, windows, floors, number(median(run.load_average))])
-    return table([rows[0], *rows[2:], rows[1]], texts=3)
+    return table(rows, texts=3)
 
 
 def versions(results: Results) -> str:

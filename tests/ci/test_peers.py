@@ -192,7 +192,9 @@ def test_the_workers_are_published_alone_and_only_if_complete(tmp_path: Path, mo
     main, tables, file = published(tmp_path, monkeypatch)
     expected = msgspec.json.decode(file.read_bytes(), type=tables.Results)
     run = expected.workers = tables.Results("", "", 1)
-    run.systems["workers"] = tables.Measured("", "", {load: [{"values_per_s": 30}] * 5 for load in main.MIXES})
+    run.systems["workers"] = tables.Measured(
+        "this library", "", {load: [{"values_per_s": 30}] * 5 for load in main.MIXES}
+    )
     with pytest.raises(click.ClickException, match="unchanged: postgresql-workers"):
         main.write_documents(tables.Results("", "", 1, workers=run))
     windows = {load: [{"values_per_s": 10}] * 5 for load, (_, mix) in main.MIXES.items() if not mix.peer}
