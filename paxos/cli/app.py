@@ -12,7 +12,7 @@ from paxos.cli.output import complain
 
 #: Each subcommand is the object ``command`` in the module with its name. With its summary here, the help imports none of them.
 SUBCOMMANDS: Final = {
-    "admin": "Checkpoint, upgrade, repair or drop groups, and set leases.",
+    "admin": "Checkpoint, upgrade, repair, drop or purge groups, and set leases.",
     "backup": "Go back to an earlier state, or save a cluster to a file.",
     "bench": "Measure a cluster on this machine.",
     "certs": "Make certificates or a shared secret, for TLS.",

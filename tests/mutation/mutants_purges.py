@@ -27,6 +27,14 @@ PURGES: Final[tuple[Mutant, ...]] = (
         hunt="purges",
     ),
     Mutant(
+        "purge-offers-old-marks",
+        "105: a slow node offers a checkpoint with old marks to a node that has purged",
+        "group/system/marked_machines.py:apply_marked",
+        "if self.agreed.forgotten != forgotten:",
+        "if False:",
+        hunt=_SIMULATED + "test_a_slow_node_has_no_old_marks_in_a_checkpoint_that_others_may_fetch",
+    ),
+    Mutant(
         "purge-keeps-old-marks",
         "105: a state on disk keeps its old marks",
         "node/purger.py:_rebuild",

@@ -10,7 +10,7 @@ from disk_machines import Table
 from erased import secret, secrets_among
 from paxos.native.engine import formats
 from paxos.testing import SimCluster
-from simulation.purges import Vault, secrets_at
+from simulation.purges import Cellar, Vault, secrets_at
 from simulation.runner import Outcome, Plan, run
 
 pytestmark = pytest.mark.slow
@@ -55,6 +55,24 @@ def test_a_purge_waits_for_the_archive() -> None:
         assert (all_secrets(sim), secrets_among(sim.cluster.archived.values())) == (set(), {"1", "2"})
 
     with cluster(archive="/archive") as sim:
+        sim.run(main())
+
+
+def test_a_slow_node_has_no_old_marks_in_a_checkpoint_that_others_may_fetch() -> None:
+    async def main() -> None:
+        node = sim.node(1)
+        await node.execute(b"1")
+        archive_fails(sim, 1, 2, 3)
+        await sim.sleep(1)
+        await node.execute(b"2")
+        with pytest.raises(paxos.OutcomeUnknown, match="the archive still lacks values"):
+            await node.admin.purge(timeout=10)
+        await node.execute(b"3")
+        await node.admin.checkpoint()
+        _, files, _ = sim.cluster.world.snapshot(0)
+        assert secrets_among([max(each for each in files if each[0].endswith("-0.data"))[1]]) == {"3"}
+
+    with SimCluster(Cellar, seed=1, archive="/archive") as sim:
         sim.run(main())
 
 

@@ -442,6 +442,7 @@ class MarkedMachines(Machines):
         snapshot_is_due = self._bytes_until_snapshot <= 0 and instance > max(last.values())
         snapshot = self._snapshot_for_mark() if snapshot_is_due else b""
         caught_corruption()  # forgets an earlier error, so that `_raise_caught` sees only those of this instance
+        forgotten = self.agreed.forgotten
         results = self.apply(instance, runs)
         try:
             _raise_caught()
@@ -449,6 +450,9 @@ class MarkedMachines(Machines):
         except BaseException:
             self.finish_table_records(instance, ())
             raise
+        # A snapshot may copy the marks, and a node that has purged may fetch it. So the next mark replaces them (rule 105).
+        if self.agreed.forgotten != forgotten:
+            self._bytes_until_snapshot = 0
         return results
 
     @property
