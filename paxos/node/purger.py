@@ -243,6 +243,9 @@ async def _confirm_majority(group: GroupRuntime) -> None:
 
 async def _checkpoint(order: Purge, made: dict[int, int], group: GroupRuntime) -> str | None:
     why = "it is catching up" if _must_forget(order, group) else group.checkpoints.why_impossible(retry=True)
+    if why is not None and why == group.checkpoints.failures.last:
+        await group.tasks.sleep(ATTEMPT_SECONDS)  # an automatic checkpoint would wait a minute after a failure
+        why = None
     if why is None:
         group.checkpoint(instance := Future[int]())
         made[group.id] = await instance
