@@ -175,7 +175,7 @@ class NodeRuntime:
         """The watched queries. Any thread may read this."""
         from paxos.node.watches import NodeWatches  # lazy: many nodes have none
 
-        return NodeWatches(self.tasks)
+        return NodeWatches(self.tasks, self.groups.run_queue, self.first.proposals.slow.meter)
 
     def start(self) -> None:
         """Restores the state of the first group, and starts the engine. May be called on any thread."""

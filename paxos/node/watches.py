@@ -12,38 +12,46 @@ A node may *release* a poll at any time: it answers None, and the caller polls a
 as a lost leader or a restore. The read of the next poll then waits, or fails, as any other.
 """
 
-from collections import OrderedDict
 from collections.abc import Callable
+from heapq import heappop, heappush
 from typing import Final
 
 from paxos.errors import PaxosError
+from paxos.group.calls._run_queue import RunQueue
 from paxos.group.events.feed import Feed
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.tasks.completion import Completion, Then, complete
 from paxos.group.tasks.runner import Tasks
 from paxos.group.tasks.subscriptions import WATCH_HOLD_SECONDS, answer_digest
 from paxos.machine.statemachine import extension_of
+from paxos.native.engine._meter import Meter
 from paxos.node.cluster.extension import GroupHost
 
-#: The watches of a node take one part in so many of its thread. They may save up that part for this many ns.
-SHARE_DIVISOR: Final = 8
-CREDIT_NS: Final = 2 * 10**9
+#: The part of a node's thread for its watches. They give way to calls, whose time in state machines is only a part of their work.
+MOST_SHARE, LEAST_SHARE = 0.6, 0.05
+CALL_FACTOR: Final = 4
+#: The watches may save up so much time.
+CREDIT_NS: Final = 100_000_000
 #: The estimated work for an answer besides its query: the reply, and the next poll.
 ANSWER_NS: Final = 75_000
-_TURN_SECONDS: Final = 0.02  # the shortest pause of watches that have used up their share
+_TURN_SECONDS: Final = 0.02  # the pause of watches that have used up their share
 _TICK_SECONDS: Final = 1.0
 _LEADERLESS_SECONDS: Final = 0.5  # for which polls wait at a node that follows no leader
 _WAITS: Final = object()
 
 
 class NodeWatches:
-    """The watches of all groups of a node. Due ones run in order, as a token bucket allows. Only ``poll`` is for any thread."""
+    """The watches of all groups of a node. Only ``poll`` is for any thread.
 
-    def __init__(self, tasks: Tasks) -> None:
-        self._tasks = tasks
+    Due ones run as a token bucket allows. The state machines share that time by fair queueing, as in the run queue.
+    """
+
+    def __init__(self, tasks: Tasks, run_queue: RunQueue, meter: Meter) -> None:
+        self._tasks, self._run_queue, self._meter = tasks, run_queue, meter
         self.by_machine: dict[tuple[GroupRuntime, int], _MachineWatches] = {}
-        self._due: OrderedDict[_Watch, None] = OrderedDict()
-        self._free_at, self._is_scheduled = 0, False
+        self._due: list[tuple[int, int, _Watch]] = []  # a heap of (used ns of its owner, arrival, watch)
+        self._floor_ns = self._arrivals = 0
+        self._credit_ns, self._counted_at, self._busy_ns, self._is_scheduled = 0.0, 0, 0, False
 
     def poll(
         self, group: GroupRuntime, done: Completion, machine: int, query: bytes, known: bytes, timeout: float,
@@ -60,21 +68,27 @@ class NodeWatches:
         group.reads.submit(poll, (query,), True, machine, "linearizable", None, timeout, reader=read)
 
     def give_turn(self, watch: _Watch) -> None:
-        self._due[watch] = None
+        if not watch.is_due:
+            start, self._arrivals = max(watch.owner.used_ns, self._floor_ns), self._arrivals + 1
+            watch.is_due, watch.owner.used_ns = True, start + watch.cost_ns()
+            heappush(self._due, (start, self._arrivals, watch))
         if not self._is_scheduled:
             self._is_scheduled = True
             self._tasks.background.soon(self._run_due)
 
     def _run_due(self) -> None:
         now = self._tasks.now()
-        self._free_at = max(self._free_at, now - CREDIT_NS)
-        while self._due and self._free_at <= now:
-            watch, _ = self._due.popitem(last=False)
-            self._free_at += SHARE_DIVISOR * (watch.run_ns + ANSWER_NS * len(watch.polls))
+        passed, busy = now - self._counted_at, self._run_queue.used_ns + (self._meter.busy_at(now + 1) or 0)
+        earned = max(LEAST_SHARE * passed, MOST_SHARE * passed - CALL_FACTOR * max(busy - self._busy_ns, 0))
+        self._credit_ns, self._counted_at, self._busy_ns = min(self._credit_ns + earned, CREDIT_NS), now, busy
+        while self._due and self._credit_ns >= 0:
+            self._floor_ns, _, watch = heappop(self._due)
+            self._credit_ns -= watch.cost_ns()
+            self._busy_ns += watch.run_ns  # the meter will count this run, but it is no call
             watch.run_again()
-        self._is_scheduled = self._free_at > now
+        self._is_scheduled = self._credit_ns < 0
         if self._is_scheduled:
-            self._tasks.background.later(max((self._free_at - now) / 1e9, _TURN_SECONDS), self._run_due)
+            self._tasks.background.later(_TURN_SECONDS, self._run_due)
 
 
 class _Poll(Then):
@@ -92,38 +106,40 @@ class _Watch:
     """One query, with the polls that wait for its next answer. It is also the completion of the read that runs it again."""
 
     def __init__(self, owner: _MachineWatches, query: bytes) -> None:
-        self._owner, self.query = owner, query
+        self.owner, self.query = owner, query
         self.polls: dict[_Poll, None] = {}
         self.outcome: bytes | None = None  # it may be large, so it stays only until the next tick
         self.digest, self.run_ns = b"", 0
-        self.is_current = self.reads_context = self.is_used = False
+        self.is_current = self.reads_context = self.is_used = self.is_due = False
+
+    def cost_ns(self) -> int:
+        return self.run_ns + ANSWER_NS * len(self.polls)
 
     def refresh(self) -> bytes | None:
         """Returns the present outcome of the query. Runs the query, unless that is at hand."""
         if not self.is_current or self.outcome is None:
-            begun = (now := self._owner.group.engine.now)()
-            self.outcome, self.reads_context = self._owner.queries.run(self, self.query)
+            begun = (now := self.owner.group.engine.now)()
+            self.outcome, self.reads_context = self.owner.queries.run(self, self.query)
             self.is_current, self.digest, self.run_ns = True, answer_digest(self.outcome or b""), now() - begun
         return self.outcome
 
     def outdate(self) -> None:
         self.is_current = False
         if self.polls:
-            self._owner.node.give_turn(self)
+            self.owner.node.give_turn(self)
 
     def run_again(self) -> None:
-        owner = self._owner
+        self.is_due, read = False, self.owner.group.reads.submit
         try:
-            read = owner.group.reads.submit
-            read(self, (self.query,), True, owner.id, "stale", None, WATCH_HOLD_SECONDS, reader=self._read)
+            read(self, (self.query,), True, self.owner.id, "stale", None, WATCH_HOLD_SECONDS, reader=self._read)
         except PaxosError as error:
             self.set_exception(error)
 
     def _read(self) -> object:
-        return self._owner.is_valid() and self.refresh()
+        return self.owner.is_valid() and self.refresh()
 
     def done(self) -> bool:
-        return self._owner.watches.get(self.query) is not self
+        return self.owner.watches.get(self.query) is not self
 
     def set_result(self, outcome: object, /) -> None:
         for poll in [poll for poll in self.polls if poll.known != self.digest]:
@@ -135,8 +151,8 @@ class _Watch:
 
     def end(self) -> None:
         if not self.done():
-            del self._owner.watches[self.query]
-        self._owner.queries.forget(self)
+            del self.owner.watches[self.query]
+        self.owner.queries.forget(self)
         while self.polls:
             self.polls.popitem()[0].set_result(None)
 
@@ -148,7 +164,7 @@ class _MachineWatches(Feed):
         if (extension := extension_of(group.agreed.machines)) is None:
             raise TypeError("watch() needs a paxos.Replicated. To follow a state machine of bytes, use events()")
         super().__init__(b"\xff", id_, None, _LEADERLESS_SECONDS)  # no topic begins with this byte
-        self.node, self.group, self.id, self._polls_begun = node, group, id_, 0
+        self.node, self.group, self.id, self._polls_begun, self.used_ns = node, group, id_, 0, 0
         self.watches: dict[bytes, _Watch] = {}
         self.queries = extension.QueryTracker(GroupHost(group), group.leader_work, id_, _Watch.outdate)
         node.by_machine[group, id_], publisher = self, group.publisher

@@ -13,6 +13,8 @@ import pytest
 import paxos
 from paxos import Index, Replicated, Table, command, query
 from paxos.testing import SimCluster
+from paxos.testing.loop import take_time
+from priced_shop import FILLS, OLD, roll_out, shop
 from tests.support.nodes import Journal
 
 #: How often each query has run, by its name and its arguments.
@@ -55,6 +57,15 @@ class Shop(Replicated):
     def colour(self, key: int) -> int | None:
         RUNS["colour", key] += 1
         return item.colour if (item := self.items.get(key)) else None
+
+    @command
+    def work(self, seconds: float) -> None:
+        take_time(seconds)
+
+    @query
+    def slowly(self, key: int) -> int:
+        take_time(0.05)
+        return self.motto
 
     @query
     def item(self, key: int) -> Item:
@@ -253,6 +264,34 @@ def test_a_watch_sees_a_row_expire() -> None:
     play(story, kinds={"holds": Holds})
 
 
+@at_nodes_and_clients
+async def test_a_watch_sees_each_page_of_an_import(sim: SimCluster, group: Any) -> None:
+    screens = [Screen(group.watch(each)) for each in (Shop.size(), Shop.coloured(1), Shop.said())]
+    pages = [("items", [(1, Item(1)), (2, Item(2))]), ("items", [(1, Item(3))]), ("motto", [(None, 5)])]
+    for name, rows in pages:
+        await asyncio.sleep(1)
+        await group.tables(Shop)._load(name, rows, overwrite=True, dry=False)  # as `paxos import` does
+    await asyncio.sleep(1)
+    assert [screen.answers for screen in screens] == [[0, 2], [[], [(1, 1)], []], [0, 5]]
+
+
+def test_a_watch_follows_a_backfill(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("paxos.typed.tables.recorded_backfills.PAGE_ROWS", 4)
+
+    async def story(sim: SimCluster) -> None:
+        await sim.execute(shop(OLD).set_prices([*range(40)], 10))
+        await roll_out(sim, shop(FILLS), 1)
+        screen = Screen(sim.node(1).watch(shop(FILLS).stale()))
+        await roll_out(sim, shop(FILLS), 2, 3)
+        await asyncio.sleep(5)
+        assert screen.answers == sorted({*screen.answers}, reverse=True)
+        assert len(screen.answers) > 2
+        assert screen.answers[-1] == 0
+
+    with SimCluster(shop(OLD), kinds={"shop": shop(OLD)}, seed=1) as sim:
+        sim.run(story(sim))
+
+
 def test_equal_watches_share_their_runs() -> None:
     async def story(sim: SimCluster) -> None:
         callers = [sim.node(1), await sim.connect(1), await sim.connect(1)]
@@ -381,7 +420,10 @@ def test_a_client_follows_its_group_until_the_drop() -> None:
     play(story)
 
 
-def test_many_due_watches_take_turns_and_all_get_the_last_answer(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(("work", "least", "most"), [(0, 0.5, 0.7), (0.1, 0.03, 0.11)], ids=["idle", "busy"])
+def test_watches_take_an_idle_thread_but_give_way_to_calls(
+    work: float, least: float, most: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("paxos.node.watches.ANSWER_NS", 10**7)  # the simulator's clock stands still in a query
 
     async def story(sim: SimCluster) -> None:
@@ -390,13 +432,28 @@ def test_many_due_watches_take_turns_and_all_get_the_last_answer(monkeypatch: py
         RUNS.clear()
         begun = sim.now
         for colour in range(30):
-            await sim.node(1).execute_many([Shop.put(key, colour) for key in range(20)])
-            await asyncio.sleep(0.1)
-        assert RUNS.total() * 0.01 <= (sim.now - begun + 2.1) / 8
+            await sim.node(1).execute_many([Shop.work(work), *(Shop.put(key, colour) for key in range(20))])
+            await asyncio.sleep(0.1 - work)
+        assert least < RUNS.total() * 0.01 / (sim.now - begun) < most
         await asyncio.sleep(4)
         assert [screen.answers[-1] for screen in screens] == [29] * 20
 
-    play(story)
+    play(story, nodes=1)
+
+
+def test_the_slow_watches_of_one_group_do_not_hold_up_another() -> None:
+    async def story(sim: SimCluster) -> None:
+        big, small = sim.node(1), await sim.node(1).create_group("g", kind="shop")
+        slow, quick = [Screen(big.watch(Shop.slowly(key))) for key in range(20)], Screen(small.watch(Shop.said()))
+        await asyncio.sleep(3)
+        await big.execute(Shop.say(1))
+        await small.execute(Shop.say(1))
+        await asyncio.sleep(0.4)
+        assert (quick.answers, slow[-1].answers) == ([0, 1], [0])
+        await asyncio.sleep(2)
+        assert [each.answers for each in slow] == [[0, 1]] * 20, "their own runs do not count as calls"
+
+    play(story, nodes=1)
 
 
 def test_wrong_uses_are_refused() -> None:

@@ -10,7 +10,7 @@ cdef class RunQueue:
     cdef readonly list waiting          # a heap of (used ns, arrival, QueuedWork)
     cdef dict _with_leases
     cdef int64_t busy_at                # a request that came before this time has waited behind at least two full turns
-    cdef readonly int64_t overrun_ns
+    cdef readonly int64_t overrun_ns, used_ns
     cdef object _now, _later, _wake
     cdef int64_t _arrivals, _floor_ns, _overran_at
     cdef bint _pauses

@@ -23,5 +23,8 @@ class RunQueue:
     @property
     def overrun_ns(self) -> int:
         """How long the last group has run that used up a turn."""
+    @property
+    def used_ns(self) -> int:
+        """How long the commands of all groups have run."""
     def run(self, most_ns: int) -> bool:
         """Runs leases, and then at least one group, unless the queue pauses. Returns whether more can run at once."""

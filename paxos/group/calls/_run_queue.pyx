@@ -57,6 +57,7 @@ cdef class RunQueue:
             has_more = work.run(until)
             begun, now = now, self._now()
             work.used_ns += now - begun
+            self.used_ns += now - begun
             if has_more:
                 self.add(work, False)
             if now >= until:
