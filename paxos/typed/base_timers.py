@@ -35,11 +35,8 @@ def _written(base: type, name: str) -> Any:
 
 
 def _with_timers(cls: type) -> list[type]:
-    return [
-        each
-        for each in cls.__mro__
-        if each is not StateMachine and (_written(each, "wake_at") or _written(each, "wake"))
-    ]
+    bases = [each for each in cls.__mro__ if each is not StateMachine]
+    return [each for each in bases if _written(each, "wake_at") or _written(each, "wake")]
 
 
 def timers_of(cls: type) -> list[Timer]:
@@ -49,9 +46,7 @@ def timers_of(cls: type) -> list[Timer]:
         if base not in replaced or is_recipe(base):
             found = (next(filter(None, (_written(each, name) for each in bases[at:]))) for name in ("wake_at", "wake"))
             timers.append(Timer(base, *found))
-        is_whole = _written(base, "wake_at") and _written(
-            base, "wake"
-        )  # else it completes the next one, even a sibling
+        is_whole = _written(base, "wake_at") and _written(base, "wake")  # else it completes the next, even a sibling
         replaced.update(_with_timers(base)[1:2] if is_whole else bases[at + 1 : at + 2])
     return timers
 
@@ -63,9 +58,7 @@ def merge_timers(cls: Any) -> None:
     if len(timers) < 2 and not has_pages and not hasattr(cls.wake, "_paxos_written"):
         return
     if isinstance(inspect.getattr_static(cls, "wake"), Declaration):
-        raise TypeError(
-            f"{cls.__name__}.wake: a class with an Expiry or a backfill has a method wake(). Use another name"
-        )
+        raise TypeError(f"{cls.__name__}.wake: an Expiry or a backfill needs this method. Use another name")
     for each in timers:  # the node would check only the merged methods
         if each.wake is StateMachine.wake or any(map(inspect.iscoroutinefunction, each[1:])):
             raise TypeError(f"{each.base.__name__} needs both wake_at() and wake() for its timer, and no `async def`")

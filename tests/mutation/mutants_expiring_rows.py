@@ -64,7 +64,7 @@ EXPIRING_ROWS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "dates-wait-behind-steady-times",
         "103: a date in a field of numbers counts as a steady time",
-        "typed/tables/expiring_rows.py:after",
+        "typed/tables/expiring_rows.py:_time_of",
         "is_date=at >= FIRST_DATE_SECONDS",
         "is_date=False",
         hunt=CLOCKS,

@@ -6,16 +6,18 @@ Its value is the length of that key. A unique index has the same entries, becaus
 
 `TrackedRows` remembers the changes of one transaction, so that they can be undone or written to the journal. `rows.zones` has two
 counts for each field: its datetimes without a time zone, and those with one. Python cannot order a mix of both. `moments` has the
-positions of the fields that may be datetimes, and `suspects` the heads that may be duplicates when the transaction ends.
+positions of the fields that may be datetimes, and `suspects` the heads that may be duplicates or wrong deadlines at the end.
 """
 from paxos.typed.codec._objects cimport int_bytes
 from paxos.typed.tables._journal cimport Journal
 from paxos.typed.tables._keys cimport decode_key, encode_key
 from paxos.typed.tables._rows cimport Rows
 
+import math
 from datetime import datetime
 
 from paxos.errors import DuplicateKey
+from paxos.group.system.timers import NEVER_SECONDS
 from paxos.typed.tables._keys import has_datetimes
 
 cdef enum:
@@ -25,6 +27,14 @@ cdef enum:
 cpdef bytes row_key(bytes entry, bytes value):
     cdef Py_ssize_t size = value[0] if len(value) == 1 else int.from_bytes(value, "little")
     return entry[max(len(entry) - size, 0):]
+
+
+def is_too_far(deadline):
+    return isinstance(deadline, (int, float)) and NEVER_SECONDS <= deadline < math.inf
+
+
+def too_far_error(row, field, deadline):
+    return ValueError(f"{row}.{field} is {deadline!r:.40}, after the year 2255. Give seconds, not milliseconds, or None for never")
 
 
 cdef class TrackedRows:
@@ -98,7 +108,7 @@ cdef class Entries(TrackedRows):
             self.remove(key, old_head)
             self.count_zones(old, -1)
         if new_head is not None:
-            if self.is_unique and self.keys_at(new_head):
+            if self.keys_at(new_head) if self.is_unique else self.spec.expires and is_too_far(new[0]):
                 self.suspects.add(new_head)
             self.swap(new_head + key, int_bytes(len(key)))
             self.count_zones(new, 1)
@@ -131,7 +141,7 @@ cdef class Entries(TrackedRows):
         return keys
 
     cdef int check(self, location) except -1:
-        """Raises DuplicateKey or TypeError if no transaction may end with these entries. `location` names a row by its key."""
+        """Raises an error if no transaction may end with these entries. `location` names a row by its key."""
         for at in self.moments:
             if self.rows.zones[0] > self.original_zones[0] and self.spec.expires:
                 raise TypeError(f"{self.spec.title} cannot end a row whose `{self.fields[0]}` has no time zone. Give it one")
@@ -139,7 +149,9 @@ cdef class Entries(TrackedRows):
                 raise TypeError(f"{self.spec.title} cannot sort its rows, because `{self.fields[at]}` would have a time zone in "
                                 "only some of them. Give a zone to all, or to none")
         for head in sorted(self.suspects) if self.suspects else ():
-            if len(keys := self.keys_at(head)) > 1:
+            if (keys := self.keys_at(head)) and self.spec.expires:
+                raise too_far_error(location(keys[0]), self.fields[0], decode_key(self.key_type, head)[0])
+            if len(keys) > 1:
                 values = decode_key(self.key_type, head)
                 shown = " and ".join([f"{name}={value!r:.100}" for name, value in zip(self.fields, values)])
                 raise DuplicateKey(

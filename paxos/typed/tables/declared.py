@@ -348,12 +348,12 @@ def _mistakes_of_indexes(owner: type) -> Iterator[str]:
                     f"{index.title} needs the field {name!r}, but the rows of {index.table} have only these in common: "
                     f"{', '.join(fields) or 'none'}. To sort by another value, store it in an annotated field of the row"
                 )
+            elif index.expires:
+                yield from _mistakes_of_expiry(owner, index, fields[name])
             elif key_type(fields[name]) is None:
                 yield f"{index.title} cannot sort by {name}: a key cannot be `{text_of(fields[name])}`. See help(paxos.Table)"
             elif _stores_enum_values(_row_choices(owner, index), fields[name]):
                 yield f"{index.title} cannot sort by {name}, which holds no member of its enum. Remove use_enum_values"
-            elif index.expires:
-                yield from _mistakes_of_expiry(owner, index, fields[name])
 
 
 def _mistakes_of_expiry(owner: type, index: IndexSpec, hint: Any) -> Iterator[str]:

@@ -4,11 +4,13 @@ import copy
 import math
 from collections.abc import Iterator
 from datetime import datetime
+from itertools import takewhile
 from typing import Any, NamedTuple
 
-from paxos.group.system.timers import FIRST_DATE_SECONDS, steady_time
-from paxos.typed.tables._entries import row_key
+from paxos.group.system.timers import FIRST_DATE_SECONDS, NEVER_SECONDS, steady_time
+from paxos.typed.tables._entries import is_too_far, row_key, too_far_error
 from paxos.typed.tables._keys import decode_key, encode_key, has_datetimes
+from paxos.typed.tables._rows import Rows
 from paxos.typed.tables._transaction import RowStore, store_of
 from paxos.typed.tables.index import IndexSpec, expiries_of
 
@@ -21,24 +23,41 @@ class ExpiringRows(NamedTuple):
     store: RowStore
     low: bytes
     high: bytes | None
+    tried: Rows  # while rows share a pause: the entries that have had their turn, or that lie behind it
+
+    @property
+    def entries(self) -> Rows:
+        return self.store.entries(self.spec).rows
 
     def covers(self, entry: bytes) -> bool:
         return self.low <= entry and (self.high is None or entry < self.high)
 
-    def after(self, entry: bytes) -> Iterator[tuple[bytes, float]]:
-        """Yields each later entry with its steady time. A datetime without a zone is due at once, so that it is reported."""
-        while found := self.store.entries(self.spec).rows.after(max(entry, self.low), entry < self.low):
-            if not self.covers(found[0]):
-                return
-            (at,) = decode_key(self.spec.key_type, entry := found[0])
-            if isinstance(at, datetime):
-                yield entry, steady_time(self.machine, at.timestamp(), is_date=True) if at.tzinfo else -math.inf
-            else:
-                yield entry, steady_time(self.machine, at, is_date=at >= FIRST_DATE_SECONDS)
+    def after(self, last: bytes) -> Iterator[tuple[bytes, float]]:
+        """Yields each entry that a shared pause up to ``last`` does not hold back, with its steady time."""
+        if self.tried.count:
+            present = self.entries.copy() if last else Rows()
+            for entry, _ in takewhile(lambda change: change[0] <= last, present.changes_since(self.tried.copy())):
+                if self.covers(entry) and self.entries.get(entry):
+                    yield entry, self._time_of(entry)
+            self.tried.become(present)
+        while (found := self.entries.after(max(last, self.low), last < self.low)) and self.covers(last := found[0]):
+            yield last, self._time_of(last)
+
+    def note_failure(self, entry: bytes) -> None:
+        if not self.tried.count:
+            self.tried.become(self.entries)
+        self.tried.swap(entry, self.entries.get(entry))
+
+    def _time_of(self, entry: bytes) -> float:
+        """A wrong deadline is due at once, so that it is reported."""
+        (at,) = decode_key(self.spec.key_type, entry)
+        if isinstance(at, datetime):
+            return steady_time(self.machine, at.timestamp(), is_date=True) if at.tzinfo else -math.inf
+        return -math.inf if is_too_far(at) else steady_time(self.machine, at, is_date=at >= FIRST_DATE_SECONDS)
 
     def key_at(self, entry: bytes) -> bytes:
         """Returns the encoded key of the row of an entry."""
-        return row_key(entry, self.store.entries(self.spec).rows.get(entry) or b"")
+        return row_key(entry, self.entries.get(entry) or b"")
 
     def end(self, entry: bytes) -> None:
         """Ends the row of an entry. Call this in a transaction."""
@@ -46,13 +65,14 @@ class ExpiringRows(NamedTuple):
         table, key = getattr(self.machine, spec.table), self.store.decoded_key(self.store.key_type, encoded)
         (at,) = deadline = spec.values_in(row := table[key])
         if isinstance(at, datetime) and at.utcoffset() is None:
-            raise TypeError(
-                f"{self.store.location(encoded)}.{spec.fields[0]} has no time zone. Give it one, such as UTC"
-            )
+            raise TypeError(f"{self.store.location(encoded)}.{spec.fields[0]} has no time zone. Give it one")
+        if is_too_far(at):
+            raise too_far_error(self.store.location(encoded), spec.fields[0], at)
         if spec.then is None:
             del table[key]
             return
-        getattr(self.machine, spec.then)(key, row)
+        if type(result := getattr(self.machine, spec.then)(key, row)) is type(row) and result != table.get(key, result):
+            raise TypeError(f"{spec.then}() has returned a row, which nothing stores. Assign self.{spec.table}[key]")
         if key in table and spec.values_in(row := table[key]) == deadline:
             if not isinstance(spec.key_type[0], list):
                 raise TypeError(f"{spec.then}() must delete or renew its row, because {spec.fields[0]} cannot be None")
@@ -60,15 +80,14 @@ class ExpiringRows(NamedTuple):
 
 
 def expiring_rows_of(machine: Any) -> Iterator[ExpiringRows]:
-    """Yields one object for each ``Expiry`` of datetimes, and two for one of numbers: its steady times, and its dates."""
+    """Yields one object for each ``Expiry`` of datetimes, and three for one of numbers: steady times, dates, and the rest."""
     for expiry in expiries_of(type(machine)):
         store = store_of(getattr(machine, expiry.table))
-        spec = store.specs[expiry.name]
+        tried = store.entries(spec := store.specs[expiry.name]).rows.copy
         low = b"\1" if isinstance(spec.key_type[0], list) else b""  # an entry for None begins with a zero
-        dates = low if has_datetimes(spec.key_type) else encode_key(spec.key_type, (int(FIRST_DATE_SECONDS),))
-        if dates != low:
-            yield ExpiringRows(spec, machine, store, low, dates)
-        yield ExpiringRows(spec, machine, store, dates, None)
+        for end in () if has_datetimes(spec.key_type) else (FIRST_DATE_SECONDS, NEVER_SECONDS):
+            yield ExpiringRows(spec, machine, store, low, low := encode_key(spec.key_type, (int(end),)), tried())
+        yield ExpiringRows(spec, machine, store, low, None, tried())
 
 
 def _with_none(row: Any, field: str) -> object:

@@ -6,6 +6,7 @@ One that has raised an exception pauses for a while. One that has ended the proc
 A *pause* is a pair of its end and its length, in seconds of *steady time*, the group's replicated monotonic clock. Each write set
 carries all pauses by name. A row that pauses is *set aside*, as "hold_ends ENTRY Shop.holds[7]". Its entry in the index changes
 with its deadline, so a renewal ends the pause. If too many rows fail, one pause covers all entries up to the last of them.
+An entry that is stored below it later still gets one turn at once.
 """
 
 import zlib
@@ -92,7 +93,7 @@ class Timers:
         """Returns the steady time of the next timer. Call this at the end of each write set."""
         first = NEVER_SECONDS
         if self.pauses:
-            self.pauses = {name: pause for name, pause in self.pauses.items() if self._is_needed(name)}
+            self.pauses = {new: pause for name, pause in self.pauses.items() if (new := self._kept(name)) is not None}
         for name, timer in self._timers.items():
             if self._may_run(timer):
                 first = min(first, self._due(name, timer))
@@ -182,11 +183,8 @@ class Timers:
             except BaseException as error:
                 self._set_aside(rows, name, error)
             self._next_page = max(self._next_page, self._context.steady + 2e-9 * (taken := self._now() - begun))
-            if (
-                taken >= PAGE_NS
-                or self._state.journal.size - size >= PAGE_BYTES
-                or self.pauses.get(name) == UNTIL_RESUMED
-            ):
+            is_full = taken >= PAGE_NS or self._state.journal.size - size >= PAGE_BYTES
+            if is_full or self.pauses.get(name) == UNTIL_RESUMED:
                 return
 
     def _due_rows(self) -> Iterator[tuple[ExpiringRows, bytes, str]]:
@@ -210,28 +208,31 @@ class Timers:
         return first
 
     def _set_aside(self, rows: ExpiringRows, name: str, error: BaseException) -> None:
-        is_new, (index, entry, row) = name not in self.pauses, name.split(" ", 2)
-        self._pause(name, rows.spec.title, error, f" for the expiring row {row}")
+        is_new, entry = name not in self.pauses, _entry_in(name)
+        self._pause(name, rows.spec.title, error, f" for the expiring row {name.split(' ', 2)[-1]}")
+        rows.note_failure(entry)
         if is_new and len(self.pauses) > MOST_PAUSED_ROWS and self.pauses[name] != UNTIL_RESUMED:
             del self.pauses[name]
             pause = self._context.steady + LONGEST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS
-            shared = self._shared_pause(rows)
-            self.pauses[f"{index} {entry} {_UP_TO}{row}"] = self.pauses.pop(shared) if shared else pause
+            if entry > _entry_in(shared := self._shared_pause(rows)):
+                self.pauses[_name_of(rows, entry, _UP_TO)] = self.pauses.pop(shared) if shared else pause
 
     def _shared_pause(self, rows: ExpiringRows) -> str | None:
         return next((name for name in self.pauses if _is_shared(name) and _belongs(name, rows)), None)
 
-    def _is_needed(self, name: str) -> bool:
-        """Whether the timer, the backfill or the row of a pause is still there."""
-        if name.startswith(_BACKFILL):
-            return name.removeprefix(_BACKFILL) in self._backfills()
-        return name in self._timers or any(
-            _belongs(name, each) and (_is_shared(name) or each.key_at(_entry_in(name))) for each in self._expiring
-        )
+    def _kept(self, name: str) -> str | None:
+        """Returns the name of a pause, or None if its subject is gone. No name keeps the key of a deleted row (rule 105)."""
+        for rows in (each for each in self._expiring if _belongs(name, each)):
+            if rows.key_at(entry := _entry_in(name)):
+                return name
+            if _is_shared(name) and (found := rows.entries.before(entry)) and rows.covers(found[0]):
+                return _name_of(rows, found[0], _UP_TO)
+        is_there = name[1:] in self._backfills() if name.startswith(_BACKFILL) else name in self._timers
+        return name if is_there else None
 
 
-def _name_of(rows: ExpiringRows, entry: bytes) -> str:
-    return f"{rows.spec.name} {entry.hex()} {rows.store.location(rows.key_at(entry))}"
+def _name_of(rows: ExpiringRows, entry: bytes, up_to: str = "") -> str:
+    return f"{rows.spec.name} {entry.hex()} {up_to}{rows.store.location(rows.key_at(entry))}"
 
 
 def _entry_in(name: str | None) -> bytes:

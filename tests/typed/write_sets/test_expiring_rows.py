@@ -3,8 +3,8 @@
 import math
 import random
 from collections.abc import Callable, Coroutine
-from dataclasses import dataclass, field
-from datetime import UTC, datetime
+from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime, timedelta
 from typing import Any, ClassVar, NamedTuple, NotRequired, TypedDict, override
 
 import msgspec
@@ -173,12 +173,32 @@ def test_a_method_must_delete_or_renew_a_row_whose_field_cannot_be_none() -> Non
     assert (machine.rows, machine.paxos.emitted) == ({1: Strict(0)}, [])
 
 
+def test_a_method_must_not_return_its_change() -> None:
+    machine = class_with(Frozen, end=lambda self, key, row: replace(row, notes=["gone"]) if key else row)()
+    machine.rows.update({0: Frozen(0), 1: Frozen(1)})
+    machine.wake()
+    machine.paxos.steady = 1
+    with pytest.raises(TypeError, match="nothing stores"):
+        machine.wake()
+    assert machine.rows == {0: Frozen(None), 1: Frozen(1)}
+
+
+def test_a_duration_is_no_deadline() -> None:
+    with pytest.raises(TypeError, match="a float, an int or a datetime"):
+        class_with(NamedTuple("Span", [("until", timedelta)]))
+
+
 def test_a_time_without_a_place_in_the_order_is_refused() -> None:
     shop = Shop()
     with pytest.raises(TypeError, match="no time zone"):
         shop.log_in(1, 60, has_zone=False)
     with pytest.raises(ValueError, match="NaN"):
         shop.hold([1], math.nan)
+    for far in 9e9, 1.8e12:
+        with pytest.raises(ValueError, match=r"holds\[1\].until.*milliseconds"):
+            shop.hold([1], far)
+    with pytest.raises(ValueError, match="milliseconds"):
+        class_with(Record)().rows[1] = Record(10**400)
     shop.hold([2], math.inf)
     assert (shop.waiting(), shop.wake_at()) == ([2], None)
 
@@ -280,6 +300,56 @@ def test_many_bad_rows_stop_no_other_and_keep_the_write_sets_small() -> None:
         assert not problems(sim)
 
     assert len(play(main)) == 1
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_new_row_below_many_bad_ones_gets_its_turn_at_once(restarts: bool) -> None:
+    async def main(sim: SimCluster) -> None:
+        await sim.execute(Shop.hold([*range(50)], 1, "raises"))
+        await sim.sleep(5)
+        if restarts:
+            await sim.crash(1)
+            await sim.start(1)
+        for key in 100, 200:
+            await sim.execute(Shop.hold([key], -1000, "raises"))
+            await sim.node(1).execute_many(
+                [Shop.hold([key + 1], -2000), Shop.hold([*range(key + 2, key + 9)], -500, "slow")]
+            )
+            assert [each for each in await waiting_after(sim, 1) if each >= key] == [key]
+        assert [Shop.runs.count(key) for key in (49, 100, 200)] == [1 + restarts, 1, 1]
+        assert "all rows up to Shop.holds[49]" in problems(sim)
+
+    assert play(main)
+
+
+def test_a_shared_pause_forgets_the_key_of_a_deleted_row() -> None:
+    async def main(sim: SimCluster) -> None:
+        await sim.execute(Shop.hold([*range(50)], 1, "raises"))
+        await sim.sleep(5)
+        tables = sim.node(1).tables(Shop)
+        await tables.change((await tables.get("holds", 49)).to_delete())
+        await sim.sleep(5)
+        assert "all rows up to Shop.holds[48]" in problems(sim)
+        assert Shop.runs.count(48) == 1
+        await tables.change(*[(await tables.get("holds", key)).to_delete() for key in range(49)])
+        assert not problems(sim)
+
+    assert play(main)
+
+
+def test_a_stored_deadline_in_milliseconds_is_reported() -> None:
+    async def main(sim: SimCluster) -> None:
+        for key, seconds in enumerate([1.8e12, 8e9, math.inf]):
+            await sim.execute(PlainShop.hold([key], seconds))
+        await sim.deploy(1, Shop)
+        await sim.execute(Shop.hold([3], 2, by_date=True))
+        assert await waiting_after(sim, 5) == [0, 1, 2]
+        assert "Shop.holds[0]" in problems(sim)
+        await sim.execute(Shop.hold([0], 1))
+        assert await waiting_after(sim, 2) == [1, 2]
+        assert not problems(sim)
+
+    assert ["Shop.holds[0]" in text for text in play(main, PlainShop)] == [True]
 
 
 def test_calls_run_between_the_pages_of_a_backlog() -> None:
