@@ -133,8 +133,8 @@ HELP: Final[dict[str, Help]] = {
         "Correct the clocks. If the agreed time is ahead, then run `paxos admin reset-time`",
     ),
     "command-failed": Help(
-        "A command or a timer has failed at the leader, and not with a declared exception. The nodes go on",
-        "The call has changed nothing. Deploy a correction; see `paxos help repair`",
+        "A command, a timer or a hook has failed, and not with a declared exception. The nodes go on",
+        "It has changed nothing. Deploy a correction; see `paxos help repair`",
     ),
     "data-corrupt": Help(
         "The log, a checkpoint or a state on disk is corrupt, is an old copy, or differs from the majority's",

@@ -97,7 +97,7 @@ def refuse_password(address: object) -> None:
 
 def check_function(name: str, function: object) -> None:
     if function is not None and (not callable(function) or inspect.iscoroutinefunction(function)):
-        raise ConfigError(f"{name}={function!r} must be a plain function: the library does not await coroutines")
+        raise ConfigError(f"{name}={function!r} must be a plain function, such as a lambda, and no `async def`")
 
 
 def _is_id(node: object) -> bool:

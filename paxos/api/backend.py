@@ -7,6 +7,7 @@ are in seconds.
 """
 
 import io
+import threading
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, Protocol
 
@@ -137,7 +138,12 @@ class _Attaching:
 
 
 def _attached(values: Iterable[object], context: Callable[[], dict[str, str]]) -> list[object]:
-    tail = encoded_context(context())
+    try:
+        tail = encoded_context(context())
+    except Exception:
+        if threading.current_thread().name != "paxos-recipes":
+            raise
+        tail = b""  # no request runs in the background of a recipe, but a lock must still be renewed
     return [type(x)(x.method, with_context(x.data, tail)) if isinstance(x, EncodedCall) else x for x in values]
 
 

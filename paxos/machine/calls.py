@@ -153,9 +153,9 @@ def split_user(name: str) -> tuple[str, str | None]:
 
 
 def encoded_context(context: object) -> bytes:
-    """Returns the value for :func:`with_context`, or b"" for an empty context. Raises InvalidValue."""
+    """Returns the value for :func:`with_context`, or b"" for None or an empty context. Raises InvalidValue."""
     try:
-        text = msgspec.json.encode(msgspec.convert(context, dict[str, str]), enc_hook=str.__str__)  # for subclasses
+        text = msgspec.json.encode(msgspec.convert(context, dict[str, str] | None), enc_hook=str.__str__)  # subclasses
         if len(text) > MOST_CONTEXT_BYTES:
             raise ValueError(f"it has {len(text)} bytes")
     except ValueError as error:
@@ -163,9 +163,8 @@ def encoded_context(context: object) -> bytes:
             f"the function in context= must return a dict[str, str] of up to {MOST_CONTEXT_BYTES} bytes, but it has returned "
             f"{context!r:.200}: {error}. Nothing was sent"
         ) from None
-    size = 1 + len(
-        text
-    )  # the tag of a default and its size come first. JSON has no zero byte, so that marks its beginning
+    size = 1 + len(text)
+    # The tag of a default and its size come first. JSON has no zero byte, so that marks its beginning.
     return b"%c%c%c\0%b" % (0x91, 0x80 | size & 0x7F, size >> 7, text) if context else b""
 
 

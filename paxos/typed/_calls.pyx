@@ -238,7 +238,7 @@ cdef class CommandRunner:
         cdef CallLimit limit = self.transaction.limit
         cdef bytes outcome
         failure = None
-        hooks = None if self.observe is None else self.observe(self.transaction, self.machine, plan.label, call)
+        hooks = None if self.observe is None else self.observe(self.transaction, self.machine, plan.label, call, self.failed)
         self.transaction.begin(self.machine)
         try:
             try:
@@ -311,7 +311,7 @@ cdef class CommandRunner:
 
     cdef run_wake(self, str name, call):
         label, failure = f"{type(self.machine).__name__}.{name}", None
-        hooks = None if self.observe is None else self.observe(self.transaction, self.machine, label, b"")
+        hooks = None if self.observe is None else self.observe(self.transaction, self.machine, label, b"", self.failed)
         (<Journal?>self.journal).begin(TIMER, name.encode())
         self.transaction.begin(self.machine)
         try:
@@ -416,6 +416,7 @@ cdef class Answerer:
     cdef TableTransaction transaction
     cdef object results, encode, check, refused, observe
     cdef public bint is_at_caller
+    cdef public object failed
 
     def __init__(self, Decoder calls not None, results, check, refused, TableTransaction transaction not None, observe):
         self.transaction, self.observe = transaction, observe
@@ -457,7 +458,7 @@ cdef class Answerer:
         cdef int64_t begun = 0 if timer is None else timer.now(timer.context)
         hooks = failure = None
         if self.observe is not None and not (self.transaction.thread or self.transaction.queries):
-            hooks = self.observe(self.transaction, machine, plan.label, call)
+            hooks = self.observe(self.transaction, machine, plan.label, call, self.failed)
         self.transaction.begin_query(machine)
         answering[number] = plan.method
         cdef CallLimit limit = None if self.transaction.thread else self.transaction.limit

@@ -16,7 +16,9 @@ from paxos.machine.calls import context_in
 from paxos.machine.inspection import signature_of
 from paxos.typed._calls import as_query
 
-_failures: Final = Counter[tuple[str, type]]()
+#: The text about a hook that has failed begins like this.
+HOOK: Final = "the hook "
+_failures: Final = Counter[str]()
 
 
 def around[F: Callable[[Any, str, dict[str, str]], Iterator[object] | AbstractContextManager[Any]]](method: F, /) -> F:
@@ -24,11 +26,12 @@ def around[F: Callable[[Any, str, dict[str, str]], Iterator[object] | AbstractCo
 
     The method gets a name such as ``"Bank.deposit"``, and the ``context`` of the caller; see :func:`connect`. It yields once, or
     returns a context manager. The call runs at the ``yield``, and its exception appears there. The hooks of all bases run.
-    A hook cannot change the state, refuse a call or swallow an exception. Its own exception is logged. It must not wait for I/O.
+    A hook cannot change the state, refuse a call or swallow an exception. Its own exception raises the alarm
+    ``command-failed``. It must not wait for I/O.
     """
     is_async = inspect.iscoroutinefunction(plain := inspect.unwrap(method)) or inspect.isasyncgenfunction(plain)
     if not inspect.isfunction(method) or is_async or len(signature_of(method).parameters) != 3:
-        raise TypeError(f"@paxos.around needs a plain method with the parameters (self, name, context), not {method!r}")
+        raise TypeError(f"@paxos.around needs a method (self, name, context), and no `async def`, but got {method!r}")
     vars(method)["_paxos_hook"] = contextmanager(method) if inspect.isgeneratorfunction(method) else method
     return method
 
@@ -46,14 +49,16 @@ def observer_of(owner: type) -> Callable[..., Observation] | None:
 
 
 class Observation:
-    """The hooks around one call. They begin at once. Each of their steps runs like a query."""
+    """The hooks around one call. They begin at once. Each of their steps runs like a query. Only a node gives ``failed``."""
 
-    def __init__(self, hooks: list[Any], transaction: Any, machine: object, name: str, call: bytes) -> None:
+    def __init__(
+        self, hooks: list[Any], transaction: Any, machine: object, name: str, call: bytes, failed: Any
+    ) -> None:
         def enter(hook: Any) -> None:
             (manager := hook(machine, name, context_in(call))).__enter__()
             self._exits.append((hook.__qualname__, manager.__exit__))
 
-        self._as_query, self._name, self._exits = partial(as_query, transaction, machine), name, list[Any]()
+        self._as_query, self._failed, self._exits = partial(as_query, transaction, machine), failed or _log, list[Any]()
         for hook in hooks:
             self._run(hook.__qualname__, partial(enter, hook), None)
 
@@ -72,7 +77,10 @@ class Observation:
                 return
             if is_from_signal(error) or is_from_handler(error):
                 raise
-            _failures[hook, type(error)] += 1
-            if (count := _failures[hook, type(error)]).bit_count() == 1:  # ever more rarely
-                text = "the hook %s has failed around %s, which goes on (failure number %d). Correct the hook"
-                logger.error(text, hook, self._name, count, exc_info=error)
+            self._failed(f"{HOOK}{hook} has raised {type(error).__name__}", error)
+
+
+def _log(what: str, error: BaseException) -> None:
+    _failures[what] += 1
+    if _failures[what].bit_count() == 1:  # ever more rarely
+        logger.error("%s, and the call goes on. Correct the hook", what, exc_info=error)

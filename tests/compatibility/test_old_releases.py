@@ -13,8 +13,9 @@ from pathlib import Path
 
 import pytest
 
+import paxos
 from compatibility.cluster import NODES, Cluster, holds_object, new_cluster
-from compatibility.ledger import DEADLINE, serve_address
+from compatibility.ledger import DEADLINE, Ledger, serve_address
 from compatibility.versions import FORMATS, PRESENT, ROLLING, content
 from paxos.native.engine.formats import NEWEST_FORMAT
 from sources import TOP
@@ -124,6 +125,28 @@ def test_remote_workers_change_their_release_after_one_node(recorded: Path) -> N
                 install(cluster, release, node)
             before = release
         cluster.finish(has_object=False)
+
+
+@pytest.mark.timeout(3600)
+def test_a_context_and_a_watch_meet_the_release_before_them() -> None:
+    old = built(PRESENT.with_name("12-7"))
+    with new_cluster() as cluster:
+        cluster.start(old, *NODES)
+        cluster.let_write(3)
+        addresses = [serve_address(cluster.folder, node) for node in NODES]
+        with paxos.connect_sync(addresses, context=lambda: {"request": str(next(numbers))}) as client:
+            numbers, watch = itertools.count(), client.watch(Ledger.fixed(), timeout=DEADLINE)
+            assert [client.execute(Ledger.add("traced"), key="k", timeout=DEADLINE) for _ in range(2)] == [1, 1]
+            assert client.read(Ledger.books(), timeout=DEADLINE)[0]["traced"] == 1
+            with pytest.raises(paxos.VersionRefused):
+                next(watch)
+            install(cluster, TOP, 3)
+            assert next(watch) == client.read(Ledger.fixed(), timeout=DEADLINE)
+            watch = client.watch(Ledger.books(), timeout=DEADLINE)
+            for number, leader in enumerate(NODES, 2):
+                cluster.lead_at(leader)
+                assert client.execute(Ledger.add("traced"), key=f"k{leader}", timeout=DEADLINE) == number
+                assert next(watch)[0]["traced"] == number
 
 
 @pytest.mark.timeout(3600)

@@ -1,7 +1,6 @@
 """The context of a call reaches the hooks of its class, and neither of them changes an outcome (rule 104)."""
 
 import asyncio
-import collections
 import contextlib
 import itertools
 import traceback
@@ -16,8 +15,9 @@ import pytest
 import paxos
 from nodes import DEADLINE, book
 from paxos.machine.calls import MOST_CONTEXT_BYTES, encoded_context, with_context
-from paxos.recipes import Counter
-from paxos.testing import SimCluster
+from paxos.recipes import Counter, Lock
+from paxos.testing import SimCluster, Violation
+from process_cluster import wait_until
 
 TRACE = ContextVar("trace", default="none")
 #: The name, the context and the exception of each call that has ended.
@@ -107,12 +107,16 @@ class Bank(Recording, Plain):
     pass
 
 
-def play(story: Callable[[SimCluster], Awaitable[None]], cls: type = Bank, **options: Any) -> None:
+def play(story: Callable[[SimCluster], Awaitable[None]], cls: type = Bank, **options: Any) -> list[str]:
+    """Returns the texts of the alarms about failed calls."""
+
     async def main() -> None:
         await story(cluster)
 
-    with SimCluster(cls, seed=1, on_alarm=lambda alarm: None, **options) as cluster:
+    alarms: list[paxos.Alarm] = []
+    with SimCluster(cls, seed=1, on_alarm=alarms.append, **options) as cluster:
         cluster.run(main())
+    return [each.text for each in alarms if each.kind == "command-failed"]
 
 
 # -- the way of a context
@@ -174,6 +178,19 @@ def test_nodes_and_clients_pass_the_context_and_no_file_has_it(tmp_path: Path) -
     assert (b"plain text" in stored, b"secret" in stored) == (True, False)
 
 
+def test_a_lock_is_renewed_although_no_request_runs_in_the_background(tmp_path: Path) -> None:
+    def of_request() -> dict[str, str]:
+        asked.append(request.get(None))
+        return {"request": request.get()}
+
+    request, asked = ContextVar[str]("request"), list[str | None]()
+    options: Any = {"node_id": 1, "cluster": book(1), "state_machine": Lock, "context": of_request}
+    with paxos.SyncNode.open(tmp_path, **options) as node, request.set("r-42"):
+        node.wait_ready(DEADLINE)
+        with Lock.on(node, "door", lease=3, wait=DEADLINE):
+            wait_until(lambda: asked.count(None) >= 2, "a second renewal")
+
+
 def test_a_retry_with_another_context_gets_the_first_answer_and_runs_no_hook() -> None:
     async def story(sim: SimCluster) -> None:
         groups = [await sim.connect(1, context=numbering()), sim.node(2), await sim.connect(3)]
@@ -218,18 +235,20 @@ class Text(str):
 
 
 @pytest.mark.parametrize(
-    "context", [{}, {"": "\0)ü\n"}, {"a": Text("b")}, {"a": "b" * (MOST_CONTEXT_BYTES - 8)}], ids=len
+    "context",
+    [None, {}, {"": "\0)ü\n"}, {"a": Text("b")}, {"a": "b" * (MOST_CONTEXT_BYTES - 8)}],
+    ids="{!r:.20}".format,
 )
-def test_a_context_arrives_as_it_was(context: dict[str, str]) -> None:
+def test_a_context_arrives_as_it_was(context: dict[str, str] | None) -> None:
     async def story(sim: SimCluster) -> None:
         assert await sim.node(1).execute(Bank.add(1, "\0{}"), key="k") == 1
-        assert [("Bank.add", context, None)] == SEEN
+        assert [("Bank.add", context or {}, None)] == SEEN
 
     play(story, context=lambda: context)
 
 
 def test_a_bad_context_sends_nothing() -> None:
-    bad: list[Any] = [None, [], {"a": 1}, {1: "a"}, {"a": None}, {"a": "\ud800"}, {"a": "b" * (MOST_CONTEXT_BYTES - 7)}]
+    bad: list[Any] = [[], {"a": 1}, {1: "a"}, {"a": None}, {"a": "\ud800"}, {"a": "b" * (MOST_CONTEXT_BYTES - 7)}]
 
     async def story(sim: SimCluster) -> None:
         client = await sim.connect(context=bad.pop)
@@ -336,11 +355,7 @@ MISDEEDS: dict[str, Callable[[Plain], object]] = {
 
 @pytest.mark.parametrize("is_before", [True, False])
 @pytest.mark.parametrize("misdeed", MISDEEDS)
-def test_a_hook_changes_no_outcome(
-    misdeed: str, is_before: bool, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("paxos.typed.around._failures", collections.Counter())
-
+def test_a_hook_changes_no_outcome(misdeed: str, is_before: bool) -> None:
     class Unruly(Bank):
         @paxos.around
         def meddle(self, name: str, context: dict[str, str]) -> Iterator[None]:
@@ -364,13 +379,48 @@ def test_a_hook_changes_no_outcome(
         assert [await node.read(Unruly.balance()), await node.execute(Unruly.add(1))] == [3, 4]
         await sim.settle()
 
-    async def logged(sim: SimCluster) -> None:
-        with caplog.at_level("ERROR", "paxos"):
-            await story(sim)
-
-    play(logged, Unruly, context=trace)
+    alarms = play(story, Unruly, context=trace)
     assert traces() == ["none"] * 7, "the other hook goes on"
-    assert 0 < sum("meddle has failed" in line for line in caplog.messages) < 7
+    assert 1 <= sum("meddle" in text for text in alarms) <= 2, "one for each node that has run it"
+
+
+class Careless(Plain):
+    @paxos.around
+    def audit(self, name: str, context: dict[str, str]) -> Iterator[None]:
+        TRACE.set(context["user"])
+        yield
+
+
+@pytest.mark.parametrize("node", [1, 2, 3])
+@pytest.mark.parametrize("is_query", [False, True])
+def test_a_broken_hook_fails_a_simulation(is_query: bool, node: int) -> None:
+    async def main() -> None:
+        await (sim.node(node).read(Careless.balance()) if is_query else sim.node(node).execute(Careless.add(1)))
+        await sim.sleep(1)
+
+    with pytest.raises(Violation, match="KeyError"), SimCluster(Careless, seed=1) as sim:
+        sim.run(main())
+
+
+def test_without_a_node_a_broken_hook_is_logged_ever_more_rarely(caplog: pytest.LogCaptureFixture) -> None:
+    Careless().apply_batch(0, [Careless.add(1).data] * 20)
+    assert 0 < sum("audit" in line for line in caplog.messages) <= 5
+
+
+def test_a_backfill_passes_through_the_hooks() -> None:
+    def renumber(self: Bank, key: str, card: Card) -> None:
+        card.number = abs(card.number)
+
+    later = type("Bank", (Bank,), {"renumber": paxos.backfill("cards")(renumber), "__module__": __name__})
+
+    async def story(sim: SimCluster) -> None:
+        await sim.execute(Bank.issue("a", -1))
+        await sim.deploy(1, later)
+        await sim.sleep(5)
+        assert SEEN[1:] == [("Bank.renumber", {}, None)]
+        assert await sim.node(1).read(Bank.number("a")) == 1
+
+    assert not play(story, nodes=1, context=trace)
 
 
 def test_the_hooks_of_all_bases_nest_and_a_subclass_replaces_one() -> None:

@@ -21,7 +21,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from paxos.alarm import ends_process
-from paxos.errors import NodeClosed, PaxosError, SchemaDiffers
+from paxos.errors import NodeClosed, PaxosError, SchemaDiffers, error_text
 from paxos.group.applying.applier import Applier
 from paxos.group.calls._run_queue import RunQueue
 from paxos.group.calls.proposals import give_back
@@ -37,6 +37,8 @@ from paxos.native.engine._timeline import times_after
 from paxos.native.engine.engine_events import GivenRequest
 from paxos.node.cluster.extension import GroupHost
 from paxos.typed._call_context import IN_CALL
+from paxos.typed.around import HOOK
+from paxos.typed.bookkeeping import bookkeeping_of
 from paxos.typed.releases.eligibility import Eligibility
 from paxos.typed.tables.tracking import pack_facts
 from paxos.typed.write_sets._branch import Branch
@@ -106,6 +108,9 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
         self._sorted_at = 0
         self._rests: tuple[bytes, ...] = ()
         self._alarmed: dict[str, int] = {}
+        for machine in host.agreed.machines.values():
+            if machine.commands_of is not None:
+                bookkeeping_of(machine).answerer.failed = self._report
         write_sets.watchers.append(self._note_applied)
         host.state.watch(lambda _: self.check_time(defers_reads=True))  # the group may have returned to this node
         applier.give_requests_to(self.inbox, self.ask_for_turn)
@@ -395,7 +400,9 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
         if now - self._alarmed.get(subject, now - QUIET_NS) < QUIET_NS:
             return
         self._alarmed[subject] = now
-        if instance is None:
+        if what.startswith(HOOK):
+            text = f"{what}: {error_text(error)}. The call has gone on without it. Deploy a correction"
+        elif instance is None:
             text = f"{what}: {error}. Nothing was changed, and the callers try again"
         elif isinstance(error, ValueBlocked):
             text = f"{what}: {error}. Commands go on. {how_to_resume(self._host.state.name)}"
