@@ -16,7 +16,8 @@ from .results import Measured, Results, median
 from .tables import TIMES, number
 
 OURS, PEER, LOSS, FAINT, STRIPE = "#3585c5", "#b5b5b5", "#c02b1d", "#555555", "#f1f1f1"
-WIDTH_INCHES, ROW_INCHES, FONT_POINTS = 9, 0.185, 9
+#: An inch has 72 points.
+WIDTH_POINTS, ROW_POINTS, FONT_POINTS = 648, 13.32, 9
 #: The share of the width that the labels take, in a plot of loads and in one of features.
 LABEL_SHARE, FEATURE_LABEL_SHARE = 0.26, 0.37
 #: The share of the width that the first column of a plot of loads takes. Only that column has bars.
@@ -53,7 +54,7 @@ class Sheet:
 
     def __init__(self, title: str, rows: float, notes: Sequence[str]) -> None:
         top, bottom = -4.2, rows + len(notes) + 0.5
-        self.figure = Figure((WIDTH_INCHES, ROW_INCHES * (bottom - top)))
+        self.figure = Figure((WIDTH_POINTS / 72, ROW_POINTS / 72 * (bottom - top)))
         self.axes: Axes = self.figure.add_axes((0, 0, 1, 1), xlim=(-0.01, 1.01), ylim=(bottom, top))
         self.axes.set_axis_off()
         self.text(0, -3.3, title, fontweight="bold", fontsize=FONT_POINTS + 2)

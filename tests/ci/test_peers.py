@@ -307,7 +307,7 @@ def test_the_documents_have_the_published_results(monkeypatch: pytest.MonkeyPatc
 
 
 def test_the_page_names_each_file_of_benchmarks() -> None:
-    table = (TOP / PAGE).read_text().partition("| subject | NAME |")[2].partition("\n\n")[0]
+    table = (TOP / PAGE).read_text().partition("| subject | files |")[2].partition("\n\n")[0]
     files = {path.stem.removeprefix("test_") for path in TOP.glob("benchmarks/test_*.py")}
     assert set(re.findall(r"`(\w+)`", table)) == files
 
