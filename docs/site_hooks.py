@@ -5,7 +5,6 @@ import dataclasses
 import importlib
 import inspect
 import pkgutil
-import posixpath
 import re
 import shutil
 import sys
@@ -46,28 +45,22 @@ CLASSES = {value: name for name, value in reversed(PUBLIC.items()) if inspect.is
 def navigation() -> dict[str, list[str]]:
     """Returns the entries of the side bar, by caption. Sphinx reports each page that is not among them.
 
-    They come from docs/README.md. Each heading there is a caption, and so is a line like "For operators:". Each item of a
-    list that begins with a link to a page is an entry.
+    They come from the last table of the README, whose first column has the captions.
     """
-    parts = {"": ["All pages <docs/README>"]}
-    entries, seen = parts[""], {"README", "docs/README"}
-    for line in (TOP / "docs/README.md").read_text().splitlines():
-        if found := re.fullmatch(r"##+ (.+)|(For \w+).*:", line):
-            entries = parts.setdefault(found[1] or found[2], [])
-        elif found := re.match(r"- \[(.+?)\]\(([^)#]+)\.md\)", line):
-            page = posixpath.normpath(f"docs/{found[2]}")
-            if page not in seen:
-                seen.add(page)
-                entries.append(f"{found[1].replace('`', '')} <{page}>")
-    others = [path.stem for path in sorted(TOP.glob("*.md"))]
-    parts.setdefault("Project", []).extend(page for page in others if page not in seen)
-    return {caption: entries for caption, entries in parts.items() if entries}
+    rows = re.findall(r"^\| (\w+) \| (\[.+) \|$", (TOP / "README.md").read_text(), re.MULTILINE)
+    parts = {
+        caption: [f"{title.replace('`', '')} <{page}>" for title, page in re.findall(r"\[(.+?)\]\((.+?)\.md\)", links)]
+        for caption, links in rows
+    }
+    return parts | {
+        "Rules": [f"docs/internals/rules/{path.stem}" for path in sorted(TOP.glob("docs/internals/rules/*.md"))]
+    }
 
 
 def add_navigation(app: Sphinx, page: str, source: list[str]) -> None:
     if page == app.config.root_doc:
         for caption, entries in navigation().items():
-            options = [":hidden:", f":caption: {caption}"] if caption else [":hidden:"]
+            options = [":hidden:", f":caption: {caption}"]
             source[0] += "\n".join(["\n```{toctree}", *options, "", *entries, "```\n"])
 
 

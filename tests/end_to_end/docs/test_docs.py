@@ -207,9 +207,9 @@ def test_failing_and_excluded_examples_are_recognised(tmp_path: Path) -> None:
 
 def test_the_list_of_pages_has_each_page() -> None:
     """The navigation of the site comes from this list."""
-    listed = re.findall(r"^- \[.+?\]\(([^)#]+)\)", (TOP / "docs/README.md").read_text(), re.MULTILINE)
+    listed = re.findall(r"\]\(docs/([^)#]+)\)", (TOP / "README.md").read_text().partition("\n## Documentation\n")[2])
     pages = {path.relative_to(TOP / "docs").as_posix() for path in (TOP / "docs").rglob("*.md")}
-    assert pages - set(listed) == {"README.md"}
+    assert {page for page in pages if not page.startswith("internals/rules/")} == set(listed)
 
 
 def test_no_message_names_a_file_that_a_wheel_lacks() -> None:

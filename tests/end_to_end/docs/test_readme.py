@@ -13,7 +13,7 @@ from process_cluster import TOP
 from sql_nodes import environment
 
 README = (TOP / "README.md").read_text()
-EXAMPLE, OF_BYTES = re.findall(r"^```python\n(.*?)^```", README, re.MULTILINE | re.DOTALL)
+(EXAMPLE,) = re.findall(r"^```python\n(.*?)^```", README, re.MULTILINE | re.DOTALL)
 PICTURES = sorted((TOP / "docs/pictures").glob("*.svg"))
 
 
@@ -37,9 +37,8 @@ def test_a_picture_describes_itself_and_has_the_common_style(path: Path) -> None
 
 
 @pytest.mark.processes
-@pytest.mark.parametrize("example", [EXAMPLE, OF_BYTES], ids=["typed", "bytes"])
-def test_the_example_prints_what_its_comments_say(tmp_path: Path, example: str) -> None:
-    assert output(example, tmp_path) == re.findall(r"print\(.*# (.*)", example)
+def test_the_example_prints_what_its_comments_say(tmp_path: Path) -> None:
+    assert output(EXAMPLE, tmp_path) == re.findall(r"print\(.*# (.*)", EXAMPLE)
     assert [path.name for path in tmp_path.iterdir()] == ["example.py"], "the example has left files behind"
 
 
