@@ -281,6 +281,7 @@ class KvStateMachine(StateMachine):
         A reply is wrapped in ``Unsure`` if a new instance might give a different reply, only because time has passed.
 
         :raises ValueError: a query is not a read-only command.
+        :raises TypeError: it is no command at all. ``run_outbox`` learns so that the group has no outbox.
         """
         if (fast_path := read_gets(queries, self._data, self._deadlines)) is not None:
             return fast_path
@@ -295,6 +296,10 @@ class KvStateMachine(StateMachine):
                 if operation is None or query[0] != v.VERSION:
                     raise ValueError(f"{query[:40]!r} is not a command that only reads")
                 reply = operation(query)
+            elif not isinstance(query, Transaction):
+                raise TypeError(
+                    f"this group has the Redis service, so it cannot answer {query!r:.80}. Use a Redis client"
+                )
             else:
                 query.take_answer(
                     self._run_transaction(True, query.watched, [b""] * len(query.commands), query.commands)

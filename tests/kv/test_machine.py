@@ -15,6 +15,7 @@ from paxos.kv.command_table import dispatch
 from paxos.kv.elements import Elements
 from paxos.kv.machine import MALFORMED, WRONGTYPE, UnsupportedValue, parse_int64
 from paxos.kv.resp_replies import OK, ErrorReply, Local, Part
+from paxos.recipes import Outbox
 
 
 def plain(reply: object) -> object:
@@ -236,3 +237,8 @@ def test_a_read_refuses_commands_that_write(query: bytes) -> None:
     with pytest.raises(ValueError, match=r"only reads|shorter"):
         machine.read(query)
     assert len(machine) == 1
+
+
+def test_a_read_refuses_a_typed_query():
+    with pytest.raises(TypeError, match="Redis"):
+        KvStateMachine().read(Outbox.count_jobs("mails"))
