@@ -244,13 +244,18 @@ class Dialer:
         endpoint = parse_endpoint(connection.address)
         context = self.credentials.context() if ip else None  # a Unix socket needs neither TLS nor a password
         begun = self.loop.time()
-        async with asyncio.timeout(self._step_seconds()):
-            if isinstance(endpoint, str):
-                await self.loop.create_unix_connection(lambda: connection, endpoint)
-            else:
-                await self.loop.create_connection(lambda: connection, ip, endpoint[1])
-                if sock := connection.transport.get_extra_info("socket"):  # a simulated connection has none
-                    keep_alive(sock, *KEEPALIVE)
+        try:
+            async with asyncio.timeout(self._step_seconds()):
+                if isinstance(endpoint, str):
+                    await self.loop.create_unix_connection(lambda: connection, endpoint)
+                else:
+                    await self.loop.create_connection(lambda: connection, ip, endpoint[1])
+        except BaseException:
+            if connection.transport is not None:  # uvloop does not report the end of a cancelled connect
+                self.loop.call_soon(connection.connection_lost, None)
+            raise
+        if ip and (sock := connection.transport.get_extra_info("socket")):  # a simulated connection has none
+            keep_alive(sock, *KEEPALIVE)
         connection.round_trip = self.loop.time() - begun
         if context is not None:
             async with asyncio.timeout(self._step_seconds() + 2 * connection.round_trip):  # TLS 1.2 needs two

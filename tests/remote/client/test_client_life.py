@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import uvloop
 
 import paxos
 from fake_node import Fake, done
@@ -270,3 +271,21 @@ def run_program(program: str, folder: Path, address: str) -> None:
     command = [sys.executable, "-W", "ignore", "-c", program, address]
     ended = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=2 * DEADLINE, check=False)
     assert (ended.returncode, ended.stderr) == (0, "")
+
+
+@pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
+def test_a_connect_ends_at_whichever_turn_it_is_cancelled(address, run):
+    async def connect():
+        async with paxos.connect(address, timeout=DEADLINE):
+            await asyncio.Event().wait()
+
+    async def main():
+        for turns in range(20):
+            task = asyncio.create_task(connect())
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            task.cancel()
+            await until(task.done, f"the client has ended after {turns} turns")
+            assert task.cancelled()
+
+    run(main())
