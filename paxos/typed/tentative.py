@@ -12,16 +12,17 @@ from paxos.machine.context import Context
 from paxos.machine.statemachine import StateMachine
 from paxos.typed._calls import CommandRunner
 from paxos.typed.bookkeeping import applied_state, bookkeeping_of, object_beside, unknown_command
+from paxos.typed.codec.stored_names import stored_name
 from paxos.typed.declarations import rules_of
 from paxos.typed.tables._entries import TrackedRows
 from paxos.typed.tables._journal import INIT_MARK, Journal
 from paxos.typed.tables._transaction import TRANSACTIONS
 from paxos.typed.tables.attributes import attribute_names
-from paxos.typed.tables.backfills import do_page
+from paxos.typed.tables.backfills import do_page, move_cursor
 from paxos.typed.tables.dropping import with_swept_attributes
 from paxos.typed.tables.loading import load
-from paxos.typed.tables.recorded_backfills import backfilled_tables
-from paxos.typed.tables.stored import StoredState, held_by
+from paxos.typed.tables.recorded_backfills import DOUBTED, backfilled_tables, backfills_of, marked
+from paxos.typed.tables.stored import StoredState, held_by, tables_in
 
 #: The limits for the changes, events and outcomes of one call, and of all calls of a write set.
 MOST_CALL_BYTES: Final = 64 << 20
@@ -50,8 +51,9 @@ class Tentative:
         stores_frames: Callable[[], bool] = bool,
     ) -> None:
         applied = applied_state(root).pinned()
-        #: The recorded backfills that the class has as methods.
+        #: The recorded backfills that the class has as methods, and all that it declares.
         self.methods = {} if machine_class is None else backfilled_tables(machine_class)
+        self.backfills = {} if machine_class is None else backfills_of(machine_class)
         if machine_class is None:
             self._begin(applied, {}, others)
             return
@@ -110,7 +112,24 @@ class Tentative:
         for section in do_page(self.state):
             section.write_to(self.journal, False)
 
-    def layout_after_edit(self) -> bytes:
-        """Returns the layout without the records of ``methods``. An import or ``tables.change`` keeps no field right."""
-        records = {name: table for name, table in self.state.records.items() if name not in self.methods}
-        return self.state._replace(records=records).layout()
+    def leave_deleted_rows(self) -> None:
+        """Moves each cursor off a deleted row. A backfill may be stuck for long, and a purge must leave no key (rule 105)."""
+        for name in (state := self.state).unfinished():
+            if (key := state.position(name)[1]) and state.tables[state.records[name]].rows.get(key) is None:
+                self.reserve_for_others(self._others)  # ends the limit of the last call
+                move_cursor(state, name, [key]).write_to(self.journal, False)
+
+    def checksums(self) -> dict[str, list[int]]:
+        """Returns, for each declared backfill, the checksums of all that it may read or write."""
+        tables = {name: self.state.tables[stored_name(type(self.machine), name)] for name in tables_in(self.machine)}
+        return {
+            name: [tables[table].rows.checksum if table in tables else self.journal.checksum() for table in each.uses]
+            for name, each in self.backfills.items()
+        }
+
+    def layout_after_edit(self, before: dict[str, list[int]]) -> bytes | None:
+        """Returns the layout in which the backfills with other ``checksums`` are in doubt. An edit keeps no field right."""
+        edited = {name for name, now in self.checksums().items() if now != before[name]}
+        kept = {name: each for name, each in self.state.records.items() if name not in edited & self.methods.keys()}
+        records = {name: marked(each, DOUBTED) if name in edited else each for name, each in kept.items()}
+        return None if records == self.state.records else self.state._replace(records=records).layout()

@@ -7,8 +7,10 @@ from typing import Any
 import paxos
 from paxos.testing import SimCluster
 
-#: Before the change; with the backfill; relying on it; without the declaration; and a new release that takes FILLS back.
-OLD, FILLS, RELIES, LATER, REVERTED = range(5)
+#: Before the change; with the backfill; relying on it; and without the declaration.
+OLD, FILLS, RELIES, LATER = range(4)
+#: New releases: two that take FILLS back, and keep or remove ``cents``; and one after RELIES that removes ``price``.
+REVERTED, WITHOUT_CENTS, WITHOUT_PRICE = range(4, 7)
 
 
 @functools.cache
@@ -17,19 +19,26 @@ def shop(release: int) -> Any:
 
     @dataclass
     class Order:
-        price: int
-        if release != OLD:
+        if release != WITHOUT_PRICE:
+            price: int = 0
+        if release not in (OLD, WITHOUT_CENTS):
             cents: int | None = None
+
+    if release in (WITHOUT_CENTS, WITHOUT_PRICE):
+        paxos.retired("cents" if release == WITHOUT_CENTS else "price")(Order)
 
     class Shop(paxos.Replicated):
         orders: paxos.Table[int, Order]
+        notes: paxos.Table[int, str]
 
         @paxos.command
         def set_prices(self, keys: list[int], euros: int) -> int:
             for key in keys:
-                self.orders.setdefault(key, Order(0)).price = euros
-                if release not in (OLD, REVERTED):
-                    self.orders[key].cents = 100 * euros
+                order = self.orders.setdefault(key, Order())
+                if release != WITHOUT_PRICE:
+                    order.price = euros
+                if release not in (OLD, REVERTED, WITHOUT_CENTS):
+                    order.cents = 100 * euros
             return self.stale_seen()
 
         @paxos.command
@@ -44,7 +53,7 @@ def shop(release: int) -> Any:
         @paxos.query
         def stale_seen(self) -> int:
             """Returns the number of wrong rows on which this release would rely."""
-            return self.stale() if release == RELIES else 0
+            return self.stale() if release in (RELIES, LATER) else 0
 
         if release == FILLS:
 

@@ -216,7 +216,7 @@ class Readiness:
         if not has_changed or len(self._first.members.present().members) > 1:
             return False
         if (unready := self.why_unready(self._first)) is not None and unready.refusal:
-            if classes.refusals:  # no row is the cause
+            if classes.refusals or "the backfill " in unready.refusal:  # no row is the cause
                 raise SchemaDiffers(unready.refusal)
             command = "paxos admin drop-data TABLE --path DATA_DIRECTORY"
             raise SchemaDiffers(f"{unready.refusal}.\nWhile you develop, you can DELETE all rows instead: {command}")

@@ -51,8 +51,7 @@ from paxos.remote.rpc.user_credentials import UserCredentials
 from paxos.typed.releases.fitting import check_fit, is_unrelated, revived_names
 from paxos.typed.releases.schema import schema_of
 from paxos.typed.releases.verdict import Candidate
-from paxos.typed.tables.names import filled_in
-from paxos.typed.tables.recorded_backfills import BACKFILLS_FORMAT
+from paxos.typed.tables.recorded_backfills import BACKFILLS_FORMAT, roles_in, why_unfilled
 
 #: The timeout of one call, in seconds.
 CALL_SECONDS: Final = 10.0
@@ -207,8 +206,8 @@ class GroupRestore:
         def has_served(checksum: str) -> bool:
             """Whether this schema has its indexes and backfills in the state, and needs no check of the rows."""
             is_recorded = all(state.index_state(checksum).is_complete for state in states.values())
-            relied_on = filled_in(known.schemas[checksum].description)
-            is_filled = all(states[id_].is_filled(name) for id_ in relied_on for name in relied_on[id_])
+            roles = roles_in(known.schemas[checksum].description)
+            is_filled = not any(why_unfilled(states[id_], roles[id_]) for id_ in roles)
             return is_recorded and is_filled and not Candidate(checksum, known, seen).needs_fitting_rows()
 
         own = None if factory is None else schema_of(machines_of(factory))

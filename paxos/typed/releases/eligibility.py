@@ -46,9 +46,8 @@ from paxos.typed.bookkeeping import bookkeeping_of
 from paxos.typed.releases.row_scan import PAGE_PAUSE_SECONDS, RowScan
 from paxos.typed.releases.verdict import Candidate, SchemaVerdict
 from paxos.typed.tables.dropping import due_drops, layout_after, tables_to_sweep
-from paxos.typed.tables.names import filled_in
 from paxos.typed.tables.old_callers import old_caller
-from paxos.typed.tables.recorded_backfills import kept_records
+from paxos.typed.tables.recorded_backfills import kept_records, roles_in
 from paxos.typed.tentative import Tentative
 from paxos.typed.write_sets._write_set_applier import WriteSetApplier
 
@@ -81,7 +80,6 @@ class Eligibility:
         "_needs_review",
         "_rank",
         "_recorded",
-        "_relied_on",
         "_retry_seconds",
         "_review_at",
         "_row_scan",
@@ -108,7 +106,6 @@ class Eligibility:
 
         # The inputs of the decision.
         self._recorded = NO_SCHEMAS
-        self._relied_on: dict[int, list[str]] = {}  # the names of backfills, by the id of the state machine
         self._cluster_refusal = ""
         self._row_scan = RowScan(host, write_sets, lambda: self.may_run, self._schedule_review)
         self._leading_schema = ""  # the checksum of the schema that has last taken over
@@ -140,7 +137,11 @@ class Eligibility:
             for each in recorded.schemas.values():
                 bookkeeping_of(machine).old_callers.update(old_caller(type(machine), id_, each.description))
         if (own := recorded.schemas.get(self._view.checksum)) is not None:
-            self._relied_on = filled_in(own.description)
+            self._view.roles = roles_in(own.description)
+            if self._host.agreed.has_begun and self._view.why_unfilled():
+                self._write_sets.reads_wait, self.may_run = True, False
+                for state in self._view.states.values():
+                    state.show_in(None)  # so the next write set checks again
         self._cluster_refusal = "" if refusal is None else str(refusal)
         self._schedule_review()
 
@@ -175,14 +176,14 @@ class Eligibility:
         layouts = {}
         for id_, machine in self._view.machines.items():
             state = self._view.states[id_].present()
-            if (records := kept_records(state, type(machine), self._relied_on.get(id_, ()))) != state.records:
+            if (records := kept_records(state, type(machine), self._view.roles.get(id_, {}))) != state.records:
                 layouts[id_] = state._replace(records=records).layout()
         return layouts
 
     def first_layouts(self, states: dict[int, Tentative]) -> dict[int, bytes]:
         """Returns the layouts with which a new group starts complete. A record without a table gets no cursor."""
-        kept = {id_: dict.fromkeys([*self._relied_on.get(id_, ()), *each.methods], "") for id_, each in states.items()}
-        return {id_: states[id_].state._replace(records=records).layout() for id_, records in kept.items() if records}
+        kept = {id_: dict.fromkeys(roles, "") for id_, roles in self._view.roles.items()}
+        return {id_: states[id_].state._replace(records=records).layout() for id_, records in kept.items()}
 
     # -- the recorded schemas
 
@@ -409,7 +410,8 @@ class Eligibility:
         return bool(self._view.extended)
 
     def _may_add_schema(self) -> bool:
-        return self._layout_lacks_schema() and self._may_change_schemas() and not self._default_error()
+        may_add = self._layout_lacks_schema() and self._may_change_schemas() and not self._default_error()
+        return may_add and not self._view.why_unfilled()  # a node whose first group lags would not know of the backfill
 
     def _layouts_without_unused_schemas(self) -> dict[int, bytes]:
         """Returns a new layout for each state machine that has a schema which no member runs. Its indexes go with it."""

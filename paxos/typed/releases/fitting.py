@@ -19,7 +19,7 @@ from paxos.typed.tables.backfills import finish_backfills
 from paxos.typed.tables.dropping import due_drops, layout_after, state_names, with_swept_attributes
 from paxos.typed.tables.loading import extended_layout
 from paxos.typed.tables.names import ROOT, decode_names
-from paxos.typed.tables.recorded_backfills import backfilled_tables, why_unfilled
+from paxos.typed.tables.recorded_backfills import backfilled_tables, roles_in, why_unfilled
 from paxos.typed.tables.state_check import check_rows
 from paxos.typed.tables.stored import StoredState
 from paxos.typed.tables.view import Recorded
@@ -45,7 +45,7 @@ def after_drops(states: Mapping[int, StoredState], drops: Sequence[Drop], group:
 
 def check_fit(states: Mapping[int, StoredState], own: Schema, known: RecordedSchemas, seen: SchemasSeen) -> list[str]:
     """Returns the warnings that a node would give in a group with these states, or raises its refusal as SchemaDiffers."""
-    known = replace(known, schemas={own.checksum: RecordedSchema(0, own.description)} | known.schemas)
+    known = replace(known, schemas={own.checksum: RecordedSchema(0, own.description_in(known))} | known.schemas)
     candidate, layout_error, row_error = Candidate(own.checksum, known, seen), "", ""
     try:
         indexed = {id_: _with_indexes(state, own.owners[id_], own.checksum) for id_, state in states.items()}
@@ -59,6 +59,8 @@ def check_fit(states: Mapping[int, StoredState], own: Schema, known: RecordedSch
         row_error = str(error)
     if any(own.checksum not in state.classes for state in states.values()):
         layout_error = candidate.refused_default(states, own.owners) or layout_error
+    for id_, roles in roles_in(known.schemas[own.checksum].description).items():
+        layout_error = layout_error or why_unfilled(states[id_], roles)
     verdict = candidate.verdict(layout_error, row_error)
     if verdict.refusal:
         raise SchemaDiffers(verdict.refusal)
@@ -77,8 +79,6 @@ def _with_indexes(stored: StoredState, owner: type, checksum: str) -> StoredStat
     finish_backfills(state)
     if not (indexes := state.index_state(checksum)).is_complete:
         raise TypeError(indexes.text)
-    if why := why_unfilled(state, owner):
-        raise TypeError(why)
     return state
 
 

@@ -56,12 +56,11 @@ from paxos.typed.tables.names import (
     encode_names,
     field_in_code,
     fields_in,
-    filled_in,
     names_of,
     union_of,
     without_defaults,
 )
-from paxos.typed.tables.recorded_backfills import BACKFILLS_FORMAT, backfilled_tables, backfills_of, filled_of
+from paxos.typed.tables.recorded_backfills import BACKFILLS_FORMAT, Role, backfilled_tables, backfills_of, roles_in
 
 GUIDE: Final = "`paxos help change-your-code`"
 
@@ -91,29 +90,36 @@ class Schema:
             return []  # this is the first schema of its kind
         if (refusal := other_machines(kind, known, self.machines)) is not None:
             raise refusal
-        warnings = [warning for check in self._checks(kind, known) for warning in check.run(lone=lone)]
-        for id_, names in self._inherited(known).items():
-            warnings += [
-                f"an earlier release has relied on the backfill {name}, so it will not run again. If it must, rename it"
-                for name in names
-                if name in backfilled_tables(self.owners[id_])
-            ]
-        return warnings
+        return [warning for check in self._checks(kind, known) for warning in check.run(lone=lone)] + [
+            f"an earlier release has relied on the backfill {name}, so it may not run again. If it must, rename it"
+            for id_, owner in self.owners.items()
+            for name in self._inherited(known, id_).keys() & backfilled_tables(owner)
+        ]
 
     def description_in(self, known: RecordedSchemas) -> str:
-        """Returns the description to record. It also lists the backfills on which this schema relies, if any (rule 101).
+        """Returns the description to record. It also has the role of this schema in each backfill, if any (rule 101)."""
+        if variants := known.variants(self.checksum):
+            return self.description + "".join(variants[0].description.partition("\n")[1:])
+        roles = {
+            id_: found for id_ in self.owners if (found := self._inherited(known, id_) | self._declared(known, id_))
+        }
+        return f"{self.description}\n{msgspec.json.encode(roles).decode()}" if roles else self.description
 
-        A new schema *inherits* those of the schema that it follows. So it can drop ``filled()``, and a rollback still works.
-        """
-        inherited = self._inherited(known)
-        filled = {id_: sorted({*filled_of(each), *inherited.get(id_, ())}) for id_, each in self.owners.items()}
-        return (
-            f"{self.description}\n{msgspec.json.encode(filled).decode()}" if any(filled.values()) else self.description
-        )
+    def _declared(self, known: RecordedSchemas, id_: int) -> dict[str, Role]:
+        """A new method comes with the names that were added last, since its field may be from the release before."""
+        own, earlier = state_names(names_of(self.owners[id_])), [each.description for each in known.schemas.values()]
+        added = next(filter(None, (own - state_names(decode_names(each)[id_]) for each in reversed(earlier))), ())
+        came = {name: role.fields for each in earlier for name, role in roles_in(each).get(id_, {}).items()}
+        return {
+            name: Role("method", came.get(name, sorted(added))) if each.table else Role("filled", came.get(name, []))
+            for name, each in backfills_of(self.owners[id_]).items()
+        }
 
-    def _inherited(self, known: RecordedSchemas) -> dict[int, list[str]]:
-        earlier = known.variants(self.checksum) or known.variants(known.of_majority())
-        return filled_in(earlier[0].description) if earlier else {}
+    def _inherited(self, known: RecordedSchemas, id_: int) -> dict[str, Role]:
+        """A new schema *inherits* from that of most members. So it can drop ``filled()``, and a rollback still works."""
+        before = known.schemas[known.of_majority()].description if known.schemas else self.description
+        names = state_names(decode_names(before)[id_]), state_names(names_of(self.owners[id_]))
+        return {name: heir for name, each in roles_in(before).get(id_, {}).items() if (heir := each.of_heir(*names))}
 
     def names_in_the_way(self, kind: str, known: RecordedSchemas) -> list[str]:
         """Returns the names that an operator must drop, so that this schema fits at a lone node."""

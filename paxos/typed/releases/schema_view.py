@@ -15,19 +15,21 @@ from paxos.machine.statemachine import StateMachine
 from paxos.typed.bookkeeping import applied_state
 from paxos.typed.tables.loading import extended_layout
 from paxos.typed.tables.own_entries import OwnEntries
-from paxos.typed.tables.recorded_backfills import filled_of, why_unfilled
+from paxos.typed.tables.recorded_backfills import Role, why_unfilled
 
 
 class SchemaView:
     """The typed ``machines`` of one group. ``checksum`` names their schema, and is empty in a tool without the code."""
 
-    __slots__ = ("_compared", "_violation", "checksum", "extended", "machines", "states")
+    __slots__ = ("_compared", "_violation", "checksum", "extended", "machines", "roles", "states")
 
     def __init__(self, machines: Mapping[int, StateMachine], checksum: str) -> None:
         self.machines, self.checksum = machines, checksum
         self.states = {id_: applied_state(machine) for id_, machine in machines.items()}
         #: The layouts that would record the schema, for each state machine that lacks it.
         self.extended: dict[int, bytes] = {}
+        #: What the schema does with each backfill, by state machine. The cluster has recorded that.
+        self.roles: dict[int, dict[str, Role]] = {}
         self._violation = ""
         self._compared: list[int] = []
 
@@ -36,7 +38,7 @@ class SchemaView:
         if not self.checksum or not all([state.has_layout for state in self.states.values()]):
             return False
         self._compare()
-        if self._violation or self.extended or self.unfinished_index() or self._why_unfilled():
+        if self._violation or self.extended or self.unfinished_index() or self.why_unfilled():
             return False
         for id_, state in self.states.items():
             if not state.is_shown:
@@ -59,13 +61,12 @@ class SchemaView:
     def refusal(self) -> str:
         """Returns why the stored types, an index or a backfill refuse the schema, or ""."""
         if self._violation or self.extended:
-            return self._violation
+            return self._violation or self.why_unfilled()
         indexes = [state.index_state(self.checksum) for state in self.states.values()]
-        return next((each.text for each in indexes if each.is_refused), "") or self._why_unfilled()
+        return next((each.text for each in indexes if each.is_refused), "") or self.why_unfilled()
 
-    def _why_unfilled(self) -> str:
-        owners = {id_: type(each) for id_, each in self.machines.items() if filled_of(type(each))}
-        return next(filter(None, [why_unfilled(self.states[id_].present(), owners[id_]) for id_ in owners]), "")
+    def why_unfilled(self) -> str:
+        return next(filter(None, [why_unfilled(self.states[id_].present(), of) for id_, of in self.roles.items()]), "")
 
     def unfinished_index(self) -> str:
         """Describes an index of the recorded schema that is not complete. Returns "" if there is none."""

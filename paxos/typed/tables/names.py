@@ -310,8 +310,3 @@ def encode_names(names: Mapping[int, Names]) -> str:
 def decode_names(description: str) -> dict[int, Names]:
     """Undoes :func:`encode_names`."""
     return msgspec.json.decode(description.partition("\n")[0], type=dict[int, Names])
-
-
-def filled_in(description: str) -> dict[int, list[str]]:
-    """Returns the backfills on which a recorded schema relies, by state machine. They are the second line of its description."""
-    return msgspec.json.decode(description.partition("\n")[2] or "{}", type=dict[int, list[str]])

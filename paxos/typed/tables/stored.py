@@ -104,7 +104,7 @@ class StoredState(NamedTuple):
     dropped: frozenset[str] = frozenset()
     """The names that were dropped since the last class was recorded. Sweeps remove their values."""
     records: dict[str, str] = {}  # noqa: RUF012 (no code changes it)
-    """The table of each recorded backfill that all leaders have kept right since it began. "": the group was born with it."""
+    """The table of each recorded backfill, or a mark of recorded_backfills.py. "": the group was born with it."""
 
     def copy(self) -> StoredState:
         """Returns a snapshot without copying rows. A change of one state does not reach the other."""

@@ -259,10 +259,10 @@ cdef class Branch:
             return [AnswerCode.NOT_RUN] * len(calls)
         cdef Py_ssize_t full_bytes = self.timers_bytes + FULL_BYTES - self._share_limit(machine)
         state = self.states[machine]
-        before = state.journal.checksum() if state.methods and any([each.startswith(BUILT_IN_MARK) for each in calls]) else None
+        before = state.checksums() if state.backfills and any([each.startswith(BUILT_IN_MARK) for each in calls]) else None
         cdef list outcomes = state.run((<RunningCall?>self._running).track(machine, calls), until, full_bytes)
-        if before is not None and before != state.journal.checksum():       # the backfills must begin again (rule 101)
-            self.end_with(self._system.agreed.schemas_seen, {machine: state.layout_after_edit()})
+        if before is not None and (layout := state.layout_after_edit(before)):      # rule 101
+            self.end_with(self._system.agreed.schemas_seen, {machine: layout})
         self.calls_run += len(outcomes)
         if not_run := len(calls) - len(outcomes):
             return [*outcomes, *[AnswerCode.NOT_RUN] * not_run]
@@ -281,6 +281,8 @@ cdef class Branch:
         next_timer_seconds = NEVER_SECONDS
         pauses = {}
         for machine, timers in self._timers.items():
+            if self.states[machine].backfills:
+                self.states[machine].leave_deleted_rows()
             next_timer_seconds = min(next_timer_seconds, timers.due())
             if timers.pauses:
                 pauses[machine] = dict(timers.pauses)

@@ -13,7 +13,7 @@ import paxos
 from marks import nightly
 from paxos.testing import SimCluster
 from paxos.typed.tables import recorded_backfills
-from priced_shop import FILLS, LATER, OLD, RELIES, REVERTED, roll_out, shop
+from priced_shop import FILLS, LATER, OLD, RELIES, REVERTED, WITHOUT_CENTS, roll_out, shop
 
 pytestmark = pytest.mark.slow
 
@@ -25,6 +25,8 @@ class History:
         self.cluster, self.dice, self.groups = cluster, cluster.random, [""]
         self.releases = dict.fromkeys(NODES, OLD)
         self.stale_seen = 0
+        self.steps = ["deploy"] * 3 + ["restart", "cut off", "checkpoint", "new group", "edit"]
+        self.choices = [OLD, REVERTED, WITHOUT_CENTS, FILLS, FILLS, RELIES, RELIES]
 
     def at(self, node: int, name: str) -> paxos.Group:
         return self.cluster.node(node).group(name) if name else self.cluster.node(node)
@@ -56,13 +58,42 @@ class History:
             with suppress(paxos.SchemaDiffers, paxos.NotAvailable):
                 await started.wait_ready(self.dice.choice([0.1, 3]))
 
+    async def edit(self, node: int) -> None:
+        """Changes a price from the shell. Where a release may rely on ``cents``, the operator must set that, too."""
+        is_relied_on = bool({RELIES, LATER} & {*self.releases.values()})
+        if is_relied_on and self.releases[node] in (OLD, WITHOUT_CENTS):
+            return
+        with suppress(paxos.Refused, paxos.OutcomeUnknown, paxos.RowChanged, paxos.SchemaDiffers):
+            tables = self.at(node, self.dice.choice(self.groups)).tables(shop(self.releases[node]))
+            if (row := await tables.get("orders", self.dice.randrange(ROWS))) is not None:
+                await tables.change(row.to_update(price=100, **{"cents": 10_000} if is_relied_on else {}))
+
+    async def roll_out(self, *releases: int) -> None:
+        """Deploys each release to all nodes. None may be refused."""
+        for release in releases:
+            await self.cluster.sleep(3)
+            for node in NODES:
+                await self.cluster.crash(node)
+                self.releases[node] = release
+                await roll_out(self.cluster, shop(release), node)
+
+    async def revert_late(self) -> None:
+        """New releases follow RELIES, and inherit its record. LATER then skips FILLS wherever the dice want it."""
+        await self.roll_out(FILLS, RELIES, LATER, RELIES, self.dice.choice([REVERTED, WITHOUT_CENTS]))
+        await self.cluster.sleep(2)
+        await self.roll_out(FILLS)
+        await self.cluster.sleep(3)
+        # Nothing tells a REVERTED that has inherited from LATER, so only FILLS may follow it.
+        self.choices = [OLD, FILLS, FILLS, RELIES, LATER, LATER]
+
     async def step(self) -> None:
         dice, cluster = self.dice, self.cluster
-        what = dice.choice(["deploy"] * 3 + ["restart", "cut off", "checkpoint", "new group"])
+        what = dice.choice(self.steps)
         node = dice.choice([*NODES, *(each for each in NODES * 2 if cluster.node(each) is cluster.leader())])
         if what == "deploy":
-            release = dice.choice([OLD, REVERTED, FILLS, FILLS, RELIES, RELIES])
-            await self.deploy(release, *dice.sample(NODES, dice.randint(1, 3)))
+            await self.deploy(dice.choice(self.choices), *dice.sample(NODES, dice.randint(1, 3)))
+        elif what == "edit":
+            await self.edit(node)
         elif what == "restart":
             await cluster.crash(node, power=True)
             await cluster.sleep(dice.choice([0, 2]))
@@ -82,18 +113,17 @@ class History:
     async def play(self) -> None:
         cluster = self.cluster
         await cluster.execute(shop(OLD).set_prices([*range(ROWS)], 1))
-        await self.deploy(REVERTED, 1)  # so that it is recorded before RELIES, and is no successor of that
         callers = asyncio.create_task(self.calls())
+        if self.dice.random() < 0.5:
+            await self.revert_late()
+        else:
+            for release in REVERTED, WITHOUT_CENTS:  # so that they are recorded before RELIES, and inherit nothing
+                await self.deploy(release, 1)
         for _ in range(STEPS):
             await self.step()
         # Each history can end well, and no rollback from a later release is refused.
         await self.deploy(FILLS, *NODES)
-        for release in RELIES, LATER, RELIES:
-            await cluster.sleep(3)
-            for node in NODES:
-                await cluster.crash(node)
-                self.releases[node] = release
-                await roll_out(cluster, shop(release), node)
+        await self.roll_out(RELIES, LATER, RELIES)
         assert not callers.done(), callers.result()
         callers.cancel()
         for name in self.groups:

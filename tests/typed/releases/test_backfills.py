@@ -15,9 +15,10 @@ from paxos.node.status.overview import take_overview
 from paxos.offline.backups.restore_group import GroupRestore
 from paxos.offline.rehearsal import Rehearsal, rehearse
 from paxos.testing import SimCluster
+from paxos.typed.bookkeeping import applied_state
 from paxos.typed.tables import recorded_backfills
 from ports import free_port
-from priced_shop import FILLS, LATER, OLD, RELIES, REVERTED, roll_out, shop
+from priced_shop import FILLS, LATER, OLD, RELIES, REVERTED, WITHOUT_CENTS, WITHOUT_PRICE, roll_out, shop
 from process_cluster import wait_until
 from simulation.brought_back import call, newest_checkpoint
 
@@ -40,6 +41,10 @@ async def deploy(cluster: SimCluster, *releases: int) -> None:
     for release in releases:
         await roll_out(cluster, shop(release))
         await cluster.sleep(2)
+
+
+async def row_of(cluster: SimCluster, release: int, key: int) -> Any:
+    return await cluster.node(1).tables(shop(release)).get("orders", key)
 
 
 async def rehearsed(cluster: SimCluster, code: Any) -> Rehearsal:
@@ -112,18 +117,74 @@ def test_a_later_release_keeps_the_record_also_in_its_new_groups() -> None:
     assert not play(shop(OLD), story)
 
 
-def test_no_rollback_repeats_it() -> None:
+@pytest.mark.parametrize("revert", [REVERTED, WITHOUT_CENTS])
+@pytest.mark.parametrize("before", [[RELIES], [RELIES, LATER]])
+def test_it_runs_again_after_a_late_revert(before: list[int], revert: int) -> None:
     async def story(cluster: SimCluster) -> None:
         await cluster.execute(shop(OLD).set_prices(KEYS, 10))
+        await deploy(cluster, FILLS, *before, revert)
+        await cluster.execute(shop(revert).set_prices([7], 25))
+        if revert == WITHOUT_CENTS:
+            with pytest.raises(paxos.SchemaDiffers, match="fill_cents has not run"):
+                await roll_out(cluster, shop(RELIES), 3)
+            await roll_out(cluster, shop(FILLS), 3)
         await deploy(cluster, FILLS, RELIES)
-        tables = cluster.node(1).tables(shop(RELIES))
-        row = await tables.get("orders", 7)
-        assert row is not None
-        await tables.change(row.to_update(cents=995))
-        await deploy(cluster, LATER, FILLS)
-        assert await cluster.node(1).read(shop(FILLS).stale()) == 1
+        assert await cluster.node(1).read(shop(RELIES).stale()) == 0
+
+    play(shop(OLD), story)
+
+
+def test_a_release_may_remove_the_field_later_and_be_taken_back() -> None:
+    async def story(cluster: SimCluster) -> None:
+        await cluster.execute(shop(OLD).set_prices(KEYS, 10))
+        await deploy(cluster, FILLS, RELIES, LATER, WITHOUT_CENTS, LATER)
 
     assert not play(shop(OLD), story)
+
+
+def test_no_rollback_computes_the_field_from_a_removed_one() -> None:
+    async def story(cluster: SimCluster) -> None:
+        await cluster.execute(shop(OLD).set_prices(KEYS, 10))
+        await deploy(cluster, FILLS, RELIES, WITHOUT_PRICE)
+        await cluster.execute(shop(WITHOUT_PRICE).set_prices([7], 25))
+        await deploy(cluster, RELIES, FILLS)
+        assert (await row_of(cluster, FILLS, 7)).value.cents == 2500
+
+    assert not play(shop(OLD), story)
+
+
+@pytest.mark.parametrize("last", [LATER, WITHOUT_PRICE])
+def test_a_later_release_refuses_a_group_that_has_skipped_it(last: int) -> None:
+    async def story(cluster: SimCluster) -> None:
+        await cluster.node(1).create_group("a", kind="shop", voters=[3])
+        await cluster.node(3).group("a").execute(shop(OLD).set_prices(KEYS, 10))
+        for release in FILLS, RELIES:
+            await roll_out(cluster, shop(release), 1, 2)
+            await cluster.sleep(3)
+        with pytest.raises(paxos.SchemaDiffers, match="fill_cents has not run"):
+            await roll_out(cluster, shop(last), 3)
+        with pytest.raises(paxos.Refused):
+            await cluster.node(3).group("a").read(shop(last).stale_seen(), consistency="stale", timeout=1)
+        await deploy(cluster, FILLS, last)
+
+    play(shop(OLD), story)
+
+
+def test_a_rollback_repeats_it_only_after_an_edit() -> None:
+    async def story(cluster: SimCluster) -> None:
+        await cluster.execute(shop(OLD).set_prices(KEYS, 10))
+        await deploy(cluster, FILLS, RELIES, FILLS)
+        await roll_out(cluster, shop(RELIES), 3)
+        assert visits == KEYS
+        await cluster.node(1).tables(shop(FILLS)).change((await row_of(cluster, FILLS, 7)).to_update(price=25))
+        await deploy(cluster, FILLS)
+        assert await cluster.node(1).read(shop(FILLS).stale()) == 0
+
+    visits: list[int] = []
+    fill = shop(FILLS).fill_cents.function
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(shop(FILLS).fill_cents, "function", lambda *each: visits.append(each[1]) or fill(*each))
+        assert not play(shop(OLD), story)
 
 
 def test_it_follows_a_change_from_the_shell() -> None:
@@ -151,10 +212,12 @@ def test_a_restored_group_keeps_its_record_or_its_lack() -> None:
             )
             await cluster.sleep(2)
             await deploy(cluster, RELIES)
-            await cluster.node(1).admin.checkpoint()
-            ask = functools.partial(call, await cluster.connect(1))
-            with pytest.raises(paxos.ConfigError, match="fill_cents has not run"):
-                await GroupRestore(ask, before, "before", "shop").run(shop(RELIES))
+            for release in LATER, RELIES:
+                await deploy(cluster, release)
+                ask = functools.partial(call, await cluster.connect(1))
+                with pytest.raises(paxos.ConfigError, match="fill_cents has not run"):
+                    await GroupRestore(ask, before, "before", "shop").run(shop(release))
+        await cluster.node(1).admin.checkpoint()
         with newest_checkpoint(cluster, 1, "") as after:
             await GroupRestore(ask, after, "after", "shop").run()
         assert await cluster.node(1).group("after").read(shop(RELIES).stale()) == 0
@@ -239,6 +302,89 @@ def test_a_row_that_raises_stops_only_its_backfill_until_a_correction() -> None:
     assert {(each.kind, type(each.error)) for each in alarms} == {("command-failed", ZeroDivisionError)}
     assert "Failing.numbers[0]" in alarms[0].text
     assert len(alarms) < 15
+
+
+def test_a_stuck_cursor_keeps_no_deleted_key() -> None:
+    async def story(cluster: SimCluster) -> None:
+        await cluster.execute(Numbers.put([*range(-9, 10)]))
+        await roll_out(cluster, Forgetting)
+        await cluster.sleep(5)
+        for deleted in -1, 0:
+            state = applied_state(cluster.machine(1)).present()
+            assert state.tables["numbers"].rows.get(state.position("invert")[1]) is not None
+            await cluster.node(1).execute(Forgetting.forget(deleted))
+        await cluster.sleep(20)
+        assert await cluster.node(1).read(Forgetting.counts()) == (17, 19)
+
+    class Forgetting(Failing):
+        @paxos.command
+        def forget(self, key: int) -> None:
+            del self.numbers[key]
+
+    play(Numbers, story)
+
+
+def _note(machine: Any, key: int) -> None:
+    machine.inverses[key] = machine.squares.get(0, 0)
+
+
+class Reading(Numbers):
+    @paxos.backfill("numbers")
+    def note(self, key: int, number: int) -> None:
+        self.inverses[key] = self.squares.get(0, 0)
+
+
+class Delegating(Numbers):
+    @paxos.backfill("numbers")
+    def note(self, key: int, number: int) -> None:
+        _note(self, key)
+
+
+class Unrelated(Numbers):
+    @paxos.backfill("numbers")
+    def note(self, key: int, number: int) -> None:
+        self.inverses[key] = 0
+
+
+@pytest.mark.parametrize(("code", "runs"), [(Reading, True), (Delegating, True), (Unrelated, False)])
+def test_an_edit_restarts_it_only_if_the_method_may_use_that_table(code: Any, runs: bool) -> None:
+    async def story(cluster: SimCluster) -> None:
+        await cluster.execute(code.put(KEYS))
+        tables = cluster.node(1).tables(code)
+        await tables.change(tables.to_insert("squares", 0, 5))
+        await cluster.sleep(2)
+        assert await tables.count("inverses") == (len(KEYS) if runs else 0)
+
+    assert not play(code, story)
+
+
+def totalling(release: int) -> Any:
+    """Release 1 adds two tables, and release 3 drops its declaration and one of them."""
+
+    class Counting(paxos.Replicated):
+        numbers: paxos.Table[int, int]
+        if release >= 1:
+            totals: paxos.Table[int, int]
+        if release in (1, 2):
+            counted: paxos.Table[int, bool]
+        if release == 1:
+            count = paxos.backfill("numbers")(lambda self, key, number: None)
+        elif release == 2:
+            count = paxos.filled()
+
+        @paxos.command
+        def nothing(self) -> None: ...
+
+    return paxos.retired("counted")(Counting) if release == 3 else Counting
+
+
+def test_to_remove_one_of_its_new_names_is_no_revert() -> None:
+    async def story(cluster: SimCluster) -> None:
+        for release in 0, 1, 2, 3, 2:
+            await roll_out(cluster, totalling(release))
+            await cluster.sleep(2)
+
+    assert not play(totalling(0), story)
 
 
 def test_a_returned_row_is_a_mistake() -> None:
@@ -335,12 +481,29 @@ def test_wrong_declarations_are_refused() -> None:
 
     async def waits(self: object, key: int, row: int) -> None: ...
 
+    def yields(self: object, key: int, row: int) -> Any:
+        yield row
+
+    def logged(method: Any) -> Any:
+        return lambda *arguments: method(*arguments)
+
+    def having(value: object) -> Any:
+        return lambda: type("Having", (Numbers,), {"fill": value})
+
     declare: Any = paxos.backfill
+    method = declare("numbers")(lambda self, key, row: None)
     for mistake, text in (
         (Misspelt, "no such table"),
         (lambda: type("Hiding", (Failing,), {"invert": waits}), "hides a backfill"),
         (lambda: declare(waits), "name of its table"),
-        (lambda: declare("numbers")(waits), "plain method"),
+        (lambda: declare("numbers")(waits), "without async"),
+        (lambda: declare("numbers")(functools.wraps(waits)(logged(waits))), "without async"),
+        (lambda: declare("numbers")(yields), "or yield"),
+        (having(paxos.filled), "with brackets"),
+        (lambda: paxos.filled()(yields), "no decorator"),
+        (having(logged(logged(method))), "above all its decorators"),
+        (having(functools.cache(method)), "above all its decorators"),
+        (having(staticmethod(method)), "above all its decorators"),
         (lambda: declare("numbers")(lambda self, row: None), "plain method"),
     ):
         with pytest.raises(TypeError, match=text):
