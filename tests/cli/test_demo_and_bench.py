@@ -138,7 +138,7 @@ def test_all_clients_count_but_few_read_the_clock(monkeypatch: pytest.MonkeyPatc
 
 
 def test_slow_status_calls_have_no_effect_on_the_figures() -> None:
-    """With 1,000 groups, each took 80 ms, which counted as a part of the measurement."""
+    """With many groups, the status calls before and after the measurement take long."""
     times = []
 
     async def opened() -> None:

@@ -62,7 +62,7 @@ def test_only_a_large_input_may_be_expensive(
 
 @pytest.mark.long
 def test_a_pipeline_is_not_counted_again_for_each_reply(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The target ``serve`` has found this. A megabyte of short calls kept the applying thread busy for seconds."""
+    """Otherwise a megabyte of short calls would keep the applying thread busy for seconds."""
     counted, count = [], _Connection._report_bytes
     monkeypatch.setattr(_Connection, "_report_bytes", lambda self: (counted.append(len(self._todo)), count(self)))
     with closing(connections.Serve()) as port:

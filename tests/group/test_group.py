@@ -1,4 +1,4 @@
-"""Bugs that once occurred between the core and the service, each with the smallest case that shows it."""
+"""The interplay of the core and the service, each risk with the smallest case that shows it."""
 
 import asyncio
 import collections
@@ -310,8 +310,8 @@ def test_a_timeout_may_be_infinite() -> None:
 
 @pytest.mark.long
 def test_the_status_is_never_older_than_the_events(make_engines: MakeEngines) -> None:
-    """The engine of a new leader handed over the news of its leadership, and the instances before it, before it updated
-    the status. The node concluded that its own state machine was ahead of the cluster, and stopped it for good."""
+    """The engine of a new leader updates the status before it reports its leadership, and the instances before it. Otherwise
+    the node would conclude that its state machine is ahead of the cluster, and stop it for good."""
     c = make_engines()
     c.start()
     leader = c.wait_leader()
@@ -570,8 +570,8 @@ def test_a_forked_child_neither_uses_nor_blocks_its_parents_node(tmp_path: Path)
 
 
 def test_only_a_leader_elected_later_proves_a_state_machine_ahead() -> None:
-    """Found by simulation: a durable state machine had applied instance 133, and its node restarted. The node first
-    heard an older leader that had taken over and knew 133 instances, and stopped a healthy state machine for good."""
+    """A durable state machine has applied instance 133, and its node restarts. The node first hears an older leader that knows
+    only 133 instances. That is no reason to stop the state machine."""
 
     class Durable(Journal):
         def last_applied(self) -> int:

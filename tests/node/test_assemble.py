@@ -54,7 +54,7 @@ def test_a_closed_node_is_freed_although_its_callback_refers_to_it(tmp_path: Pat
 
 
 def test_the_reason_of_a_refused_group_is_not_hidden_by_the_deadline() -> None:
-    """The last attempt began at the deadline. So the caller read that no leader could be reached."""
+    """A last attempt at the deadline would only tell the caller that no leader could be reached."""
 
     async def story(cluster: SimCluster) -> None:
         await cluster.deploy(3, kinds={"other": Journal})

@@ -275,18 +275,14 @@ def test_a_follower_ahead_of_the_cluster_stops_when_its_proposal_is_chosen() -> 
             cluster.run(10)
 
 
-# ---- regressions ----
+# ---- rare cases ----
 
 
 @pytest.mark.long
 def test_a_log_opens_after_a_crash_while_its_torn_end_was_erased() -> None:
-    """The write that ends a segment is torn: its records are on disk, but its padding is what the recycled file held
-    before. Recovery returns the next segment and erases the torn write, but the power fails after only the padding is
-    zeroed.
-
-    Then the write looked complete, and the segment after it was missing. That counted as corruption, and the node could not
-    start. Simulated logs found this.
-    """
+    """The write that ends a segment is torn: its records are on disk, but its padding is what the recycled file held before.
+    Recovery erases the torn write, but the power fails after only the padding is zeroed. The write then looks complete, so the
+    next segment must still be there."""
     from paxos.errors import CorruptLog, StorageError
     from paxos.native.log._segments import LogStore
 
@@ -326,12 +322,9 @@ def test_a_log_opens_after_a_crash_while_its_torn_end_was_erased() -> None:
 
 
 def test_a_spare_segment_whose_sync_failed_is_not_used() -> None:
-    """The sync of a spare segment fails, so its zeros do not reach the disk. The process ends before it can remove the
-    file.
-
-    The next start found the file complete in the page cache, synced it without effect, and used it as a segment. After
-    a power loss the segment was too short, which counted as corruption. Simulated logs found this.
-    """
+    """The sync of a spare segment fails, so its zeros do not reach the disk. The process ends before it can remove the file.
+    The next start finds the file complete in the page cache, and another sync has no effect. As a segment, it would be too
+    short after a power loss, which counts as corruption."""
     from paxos.errors import StorageError
     from paxos.native.log._segments import LogStore
 
@@ -467,7 +460,7 @@ def test_a_process_may_end_itself_only_if_a_fault_permits_it(  # type: ignore[no
 
 
 def test_checkpoints_are_fast_again_after_the_last_fault(make_registers) -> None:  # type: ignore[no-untyped-def]
-    """A leader whose log is full takes no values during a checkpoint. So a slow one delayed calls "while all was calm"."""
+    """A leader whose log is full takes no values during a checkpoint. So a slow one would delay calls in the calm phase."""
     cluster = make_registers(3)
     assert cluster.run_until(Call(leader_of(cluster), b"set:k:v:").done, 10)
     faults = Faults(cluster)
@@ -516,9 +509,8 @@ def test_the_simulation_refuses_impossible_arguments() -> None:
 
 
 def test_no_checkpoint_is_made_while_one_state_machine_is_ahead(request: pytest.FixtureRequest) -> None:
-    """A durable state machine started with more instances than the log knew to be chosen. Another one in the same group
-    started empty. A checkpoint was made of both, and after a restore the first one got an instance twice. Seed 3002876
-    found this."""
+    """A durable state machine starts with more instances than the log knows to be chosen. Another one in the same group starts
+    empty. After the restore of a checkpoint of both, the first one would get an instance twice."""
 
     def machines(node: int, before: dict[int, Registers] | None) -> dict[int, Registers]:
         return {0: before[0] if before else Registers(), 1: Registers()}
@@ -559,9 +551,8 @@ def test_no_checkpoint_is_made_while_one_state_machine_is_ahead(request: pytest.
 
 
 def test_the_first_write_after_a_start_is_sealed(make_registers) -> None:  # type: ignore[no-untyped-def]
-    """A start writes an IDENTITY record, which may be the last write of the log. Without a seal, corruption there would
-    look like a torn write, and the restart count would be used again. Seeds 3006795, 3014379, 3015963 and 3016470 found
-    this."""
+    """A start writes an IDENTITY record, which may be the last write of the log. Without a seal, corruption there would look
+    like a torn write, and the restart count would be used again."""
     cluster = make_registers(13)
     assert cluster.run_until(Call(leader_of(cluster), b"add:k:1:").done, 10)
 
@@ -578,11 +569,8 @@ def test_the_first_write_after_a_start_is_sealed(make_registers) -> None:  # typ
 
 
 def test_an_installed_checkpoint_drops_older_values_from_memory(make_registers) -> None:  # type: ignore[no-untyped-def]
-    """A node that waits for a checkpoint keeps newly chosen values in memory. Then it is cut off until only a much
-    later checkpoint helps.
-
-    Once the next value was taken for the successor of those in memory, and the process crashed. A mutant found this.
-    """
+    """A node that waits for a checkpoint keeps newly chosen values in memory. Then it is cut off until only a much later
+    checkpoint helps. It must not take the next value for the successor of those in memory."""
     cluster = make_registers(14)
 
     def write(values: int) -> None:

@@ -108,8 +108,8 @@ def test_checkpoints_of_one_group_do_not_delete_the_votes_of_another(nodes: Node
 
 
 def test_records_that_a_group_repeats_during_a_seal_are_sealed_as_well(nodes: Nodes) -> None:
-    """Rule 13. A node writes the records of a sleeping group again as soon as the log continues in a new segment. This may
-    be the write that seals the old one. Seed 5008 with 3 groups and 3 spares found this."""
+    """Rule 13. A node writes the records of a sleeping group again as soon as the log continues in a new segment. This may be
+    the write that seals the old one."""
     nodes.make(1, 1, 2, 3)
     nodes.write(1, 1, b"X")
     for node in (1, 2, 3):

@@ -389,7 +389,7 @@ def test_a_sync_node_makes_checkpoints(tmp_path: Path) -> None:
         nodes[0].admin.checkpoint()
 
 
-# ---- regressions, each with its reason ----
+# ---- rare cases, each with its reason ----
 
 
 def test_nodes_that_all_have_corrupt_logs_bootstrap_no_new_cluster(tmp_path: Path) -> None:
@@ -479,9 +479,8 @@ def test_a_leader_makes_a_checkpoint_only_at_the_third_request(tmp_path: Path) -
 
 @pytest.mark.usefixtures("impatient")
 def test_proposals_inside_an_installed_checkpoint_have_an_unknown_outcome(tmp_path: Path) -> None:
-    """The state machines of a node wait for a checkpoint while its log continues, and its proposals are chosen there.
-    The checkpoint contains their effects, but not their answers, so the node never sees these. Once such proposals
-    waited for ever."""
+    """The state machines of a node wait for a checkpoint while its log continues, and its proposals are chosen there. The
+    checkpoint contains their effects, but not their answers. So the proposals must not wait for these."""
 
     async def story(c: Cluster) -> None:
         await c.write(250)

@@ -240,9 +240,8 @@ def test_segments_recycled_during_a_scrub_are_not_corruption() -> None:
 
 @pytest.mark.parametrize("calls", [0, 1, 2, 3, 4, 5, 6, None])
 def test_a_checkpoint_is_kept_after_one_failed_read(calls: int | None) -> None:
-    """A bug that seed 6100223 found. One node was away when a value was chosen, and another lost its disk, so the value
-    was only in the checkpoint of the third node. One read of it failed. The node removed the checkpoint to make
-    another, and the power failed ``calls`` disk calls later."""
+    """One node misses a value, and another loses its disk, so the value is only in the checkpoint of the third node. One read
+    of it fails, and the power fails ``calls`` disk calls later. The node must not have removed that checkpoint."""
     life = Life()
     with closing(life.cluster) as cluster:
         life.idle()

@@ -73,7 +73,7 @@ def test_a_group_gets_the_observers_of_the_cluster() -> None:
 
 
 def test_an_observer_stays_in_the_groups_while_it_is_promoted() -> None:
-    """The groups removed it, and added it again a second later."""
+    """Otherwise the groups would remove it, and add it again a second later."""
     group = table(n1=VOTER, n2=VOTER, n3=VOTER, n4=OBSERVER)
     cluster = table(n1=VOTER, n2=VOTER, n3=VOTER, n4=LEARNER)
     assert next_members(group, cluster, cluster.voters, observers(cluster)) is None
@@ -81,7 +81,7 @@ def test_an_observer_stays_in_the_groups_while_it_is_promoted() -> None:
 
 @pytest.mark.parametrize(("old", "new"), [(OBSERVER, OBSERVER), (LEARNER, VOTER)])
 def test_a_full_group_loses_a_member_before_it_gets_another(old: int, new: int) -> None:
-    """The new table had 32 rows, so the engine refused it each second."""
+    """The engine refuses a table with 32 rows."""
     others = {f"n{node}": VOTER if node < 4 else OBSERVER for node in range(1, MAX_MEMBERS)}
     group, cluster = table(**others, n31=old), table(**others, n32=new)
     removed = next_members(group, cluster, cluster.voters, observers(cluster))

@@ -99,7 +99,7 @@ def test_names_are_printable_and_short() -> None:
 
 
 def test_only_one_node_leaves_the_groups_at_a_time() -> None:
-    """Several requests to remove nodes at once left a group with a single voter. Simulated campaigns found this."""
+    """Several removals at once could leave a group with a single voter."""
     table = GroupTable()
     assert not table.change(1, NodeLeaving(1, 0)).refusal
     assert table.change(2, NodeLeaving(2, 0)).refusal == "node 1 leaves first"
@@ -111,8 +111,7 @@ def test_only_one_node_leaves_the_groups_at_a_time() -> None:
 
 
 def test_no_group_is_made_with_a_node_that_is_leaving() -> None:
-    """A node was removed while a group with its vote was being made. The group had no majority any more. Simulated
-    campaigns found this."""
+    """If a node is removed while a group with its vote is being made, that group could lose its majority."""
     table = table_with("ledger")
     table.change(10, NodeLeaving(3, 0))
     assert table.change(11, CreateGroup("orders", "ledger", MEMBERS, True)).missing == (3,)

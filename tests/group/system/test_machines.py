@@ -86,7 +86,7 @@ def test_a_failure_without_values_names_no_value() -> None:
 
 
 def test_a_state_machine_without_content_gets_its_values() -> None:
-    """An empty state machine counts as false if it has a length. So its first value was looked for elsewhere."""
+    """An empty state machine counts as false if it has a length. The node must find it all the same."""
 
     class Sized(One):
         def __len__(self) -> int:

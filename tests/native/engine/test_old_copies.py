@@ -268,7 +268,7 @@ def test_a_removed_incarnation_is_heard_after_a_restart_but_its_copies_are_not()
 
 @pytest.mark.parametrize("seed", [0, 1, 7])  # with 0 and 1, the learner crashes before it knows that it has joined
 def test_a_learner_that_is_removed_restarted_and_added_again_is_not_ignored(seed: int) -> None:
-    """It learns of its removal, so its alarm asks for a new directory (rule 30). Seed 2004852 found this."""
+    """It learns of its removal, so its alarm asks for a new directory (rule 30)."""
     cluster = Cluster(lambda node, before: Registers(), nodes=4, first=3, seed=seed)
     learner = cluster.replicas[3]
     try:

@@ -95,7 +95,7 @@ def test_a_listing_is_complete_while_another_thread_lists(tmp_path: Path) -> Non
 
 
 def test_the_parts_of_a_directory_share_one_listing(folder: DataDir, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each start listed the whole directory several times for each group. With 1,000 groups, this took 20 s."""
+    """If each group listed the whole directory, a start would take quadratic time."""
     listings = 0
     listdir = os.listdir
 

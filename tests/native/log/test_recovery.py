@@ -598,7 +598,7 @@ def test_no_corruption_ever_yields_a_changed_record(
 
 
 def test_a_segment_whose_positions_do_not_fit_into_64_bits_is_corruption() -> None:
-    """The fuzz target `segments` has found this. Recovery looked for the last write before the first segment."""
+    """Otherwise recovery would look for the last write before the first segment."""
     number = (1 << 64) // SIZE + 1
     log = Layout(SIZE, oldest=number)  # its positions are those of segment 1, as after an overflow
     write = struct.pack("<IIBBH8xQQIIII", 0, 24, 1, 1, 0, log.durable, log.durable, 1, BLOCK, 0, 1)

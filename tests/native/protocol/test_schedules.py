@@ -1,4 +1,4 @@
-"""Schedules that broke the core, or would break it without one of the safety rules."""
+"""Schedules that would break the core without one of the safety rules."""
 
 import pytest
 

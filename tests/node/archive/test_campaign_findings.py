@@ -1,4 +1,4 @@
-"""The campaign with an archive, and the faults that it has found. All time is simulated."""
+"""The campaign with an archive, and rare cases of it. All time is simulated."""
 
 from contextlib import nullcontext
 from functools import partial
@@ -213,7 +213,7 @@ async def test_the_checker_allows_an_early_expiry_only_by_what_both_clocks_have_
 
 @scene(nodes=1, window=10)
 async def test_the_checker_dates_a_floor_by_the_first_notice_that_names_it(sim: Archiving) -> None:
-    """Seeds 806420984 and 806420999: both clocks expire a group early. A later notice has a right date, and keeps the floor."""
+    """Both clocks expire a group early. A later notice has a right date, and keeps the floor."""
     checker = checker_of(sim)
     checker._window = 10
     for name in "old", "other":

@@ -43,7 +43,7 @@ def test_a_group_is_made_and_dropped_without_a_time_limit(tmp_path: Path) -> Non
 
 
 def test_a_group_is_made_as_soon_as_the_cluster_is_bootstrapped(tmp_path: Path) -> None:
-    """The call failed at once with an error about ``voters=[]``."""
+    """The call must not fail because the node knows no voters yet."""
 
     async def main() -> None:
         c = Cluster(tmp_path, kinds=KINDS)
@@ -328,7 +328,7 @@ def test_a_group_without_majority_is_named_while_others_go_on(tmp_path: Path) ->
 
 
 def test_every_call_to_a_dropped_group_names_it(tmp_path: Path) -> None:
-    """Some raised NodeClosed, as if the whole node had been closed."""
+    """NodeClosed would say that the whole node is closed."""
 
     async def story(c: Cluster) -> None:
         group = await c.nodes[1].create_group("a", kind="sum", timeout=DEADLINE)

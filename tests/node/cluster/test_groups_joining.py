@@ -46,7 +46,7 @@ def test_a_report_of_the_voters_erases_no_announcement(cluster: Cluster) -> None
 
 @pytest.mark.parametrize("kind", [ChangeKind.REPLACE, ChangeKind.ADD], ids=["replace", "add and remove"])
 def test_a_stopped_learner_leaves_before_the_node_that_waits_for_it(cluster: Cluster, kind: ChangeKind) -> None:
-    """Nodes leave one at a time, so each of the two waited for the other."""
+    """Nodes leave one at a time, so each of the two could wait for the other."""
     groups = leader_of(cluster).groups
     old = groups.first.node_id % 3 + 1
     ask(cluster, kind, 4, old if kind is ChangeKind.REPLACE else 0)
@@ -95,7 +95,7 @@ def test_a_replacement_may_be_repeated_while_both_nodes_vote(cluster: Cluster) -
 
 
 def test_a_former_leader_does_not_remove_a_node_that_was_added_again(cluster: Cluster) -> None:
-    """It sent its own request for the last step of a replacement to the next leader. Seed 2004852 found this."""
+    """It must not send its own request for the last step of a replacement to the next leader."""
     former = leader_of(cluster)
     old = cluster.replicas[former.id % 3]
     finish(cluster, ask(cluster, ChangeKind.REPLACE, 4, old.id))

@@ -134,7 +134,7 @@ def test_the_first_group_gets_no_voter_that_is_leaving(cluster: Cluster) -> None
 
 
 def test_a_node_that_was_removed_can_be_added_at_once(cluster: Cluster) -> None:
-    """The groups must have forgotten that it leaves. Otherwise they removed it again."""
+    """The groups must have forgotten that it leaves. Otherwise they would remove it again."""
     group = make(cluster)
 
     def request_change(kind: ChangeKind, node: int) -> None:
@@ -184,8 +184,8 @@ def test_a_node_with_an_old_copy_votes_again_in_its_groups(cluster: Cluster) -> 
 
 
 def test_a_new_member_votes_in_all_groups_with_any_timeouts() -> None:
-    """The leaders of groups sent heartbeats so rarely that a short election timeout always passed in between. So they
-    took each new member for a silent one. Simulated campaigns found this."""
+    """The leaders of groups send heartbeats so rarely that a short election timeout passes in between. They must not take a new
+    member for a silent one."""
     cluster = Cluster(
         lambda node, before: Registers(), kinds={"registers": lambda node, before: Registers()}, nodes=4, first=3, seed=3,
         heartbeat_ns=50_000_000, election_min_ns=150_000_000, election_max_ns=600_000_000,
@@ -276,7 +276,7 @@ BUDGET = 1 << 20
 
 
 def test_a_group_that_has_moved_away_leaves_nothing_behind() -> None:
-    """After a restart, nobody made the checkpoint that the log of this node needed. So it grew until the disk was full."""
+    """After a restart, nobody here makes a checkpoint of that group. If the log waited for one, it would fill the disk."""
     cluster = Cluster(
         lambda node, before: Registers(), kinds={"registers": lambda node, before: Registers()}, nodes=5, seed=3,
         segment_size=1 << 18, log_budget=BUDGET, log_hold=0,
@@ -400,7 +400,7 @@ def test_a_kind_that_raises_on_one_node_does_not_hold_its_log_back(small: Cluste
 
 @pytest.mark.parametrize("first", [False, *long_cases(True)])
 def test_a_group_that_failed_everywhere_does_not_stop_the_others(small: Cluster, first: bool) -> None:
-    """The log could not get shorter, until all disks were full. The values of the group must survive this."""
+    """The log must still get shorter, or all disks would fill up. The values of the group must survive this."""
     Fussy.ill = {1, 2, 3}
     group, other = (0, make(small)) if first else (make(small), 0)
 
@@ -461,7 +461,7 @@ def test_nodes_that_gave_up_their_log_do_not_agree_to_skip_a_value(
 def test_few_groups_make_checkpoints_at_the_same_time(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, hangs: bool
 ) -> None:
-    """A node with 500 such calls did nothing else for seconds. If the disk hangs, no call may wait for ever."""
+    """With 500 at once, a node would do nothing else for seconds. If the disk hangs, no call may wait for ever."""
     for number in range(20):
         make(cluster, name=str(number))
     node = leader_of(cluster)
@@ -511,7 +511,7 @@ def test_idle_groups_send_nothing_and_write_nothing(cluster: Cluster) -> None:
 
 
 def test_the_elections_of_many_groups_begin_one_after_another() -> None:
-    """10,000 groups lost their leaders at once. So many elections began that none ended within its timeout."""
+    """If thousands of groups began their elections at once, none would end within its timeout."""
     cluster = Cluster(
         lambda node, before: Registers(), kinds={"registers": lambda node, before: Registers()}, nodes=1, seed=3,
         heartbeat_ns=1_000_000, election_min_ns=20_000_000, election_max_ns=40_000_000,

@@ -118,8 +118,7 @@ def test_events_of_a_group_that_is_not_open_yet_are_ignored() -> None:
 
 
 def test_groups_that_are_newer_than_the_checkpoint_stay() -> None:
-    """The log had a group that was made after the newest checkpoint of the first group. At the start, the node dropped
-    this group for good, with all its values. Simulated campaigns with groups found this."""
+    """The log has a group that was made after the newest checkpoint of the first group. A start must not drop it."""
     engine = Other()
     table = node_of(engine).groups.table
     fill(table, *"abcdef")
@@ -132,8 +131,7 @@ def test_groups_that_are_newer_than_the_checkpoint_stay() -> None:
 
 
 def test_a_node_without_log_makes_its_groups_after_it_has_joined() -> None:
-    """The node had a checkpoint with groups, but its log was set aside. It could not start. Simulated campaigns found
-    this."""
+    """The node has a checkpoint with groups, but its log was set aside."""
     engine = Other()
     engine.is_bootstrapped = False
     runtime = node_of(engine)
@@ -147,8 +145,7 @@ def test_a_node_without_log_makes_its_groups_after_it_has_joined() -> None:
 
 
 def test_the_events_of_many_groups_are_handled_in_slices() -> None:
-    """With 10,000 groups, a busy node handled events for more than 10 s without a break. So the engine took the Python
-    side for dead, and this node gave up all leaderships."""
+    """Without breaks, the engine would take the Python side for dead, and the node would give up all leaderships."""
     engine, at = Other(), 0
     seen, handled = [0], []
 
@@ -192,7 +189,7 @@ def test_the_events_of_many_groups_are_handled_in_slices() -> None:
 
 
 def test_a_node_starts_before_its_groups_are_made() -> None:
-    """It did not vote until it had made thousands of groups. Now each group is made when it is needed, or later."""
+    """Its vote must not wait for thousands of groups. Each group is made when it is needed, or later."""
     engine, at = Other(), 0
 
     def slow(row: GroupRow) -> Any:
@@ -230,7 +227,7 @@ def turns(runtime: NodeRuntime, ticks: int) -> list[int]:
 
 
 def test_a_tick_costs_idle_groups_nothing() -> None:
-    """With 5,000 idle groups, the ticks took 5 % of a processor."""
+    """A node may have thousands of idle groups."""
     engine = Other()
     runtime = node_of(engine)
     table = runtime.groups.table
@@ -247,7 +244,7 @@ def test_a_tick_costs_idle_groups_nothing() -> None:
 
 @pytest.mark.long
 def test_busy_groups_do_not_keep_others_from_being_compared() -> None:
-    """A node compares the values of some groups in a second. It began with the same groups each time."""
+    """A node compares the values of only some groups in a second. So it must not begin with the same ones each time."""
     engine = Other()
     runtime = node_of(engine)
     table = runtime.groups.table
@@ -271,7 +268,7 @@ def test_a_node_that_still_votes_in_a_group_that_moves_away_runs_it() -> None:
 
 
 def test_a_checkpoint_that_had_to_wait_goes_on() -> None:
-    """Nothing continued it in groups that do not hold the log back, so ``checkpoint()`` never ended."""
+    """That includes groups that do not hold the log back. Otherwise ``checkpoint()`` would never end."""
     engine, done = Other(), Mock()
     runtime = node_of(engine)
     fill(runtime.groups.table, "a")
@@ -305,7 +302,7 @@ def test_a_refused_change_of_members_does_not_stop_the_others() -> None:
 
 
 def test_a_group_whose_events_wait_follows_the_cluster_later() -> None:
-    """This node became the leader during a slow method of the state machine. The group kept its old members."""
+    """This node becomes the leader during a slow method of the state machine. The group must not keep its old members."""
     engine = Other()
     runtime = node_of(engine)
     fill(runtime.groups.table, "a")
@@ -320,8 +317,7 @@ def test_a_group_whose_events_wait_follows_the_cluster_later() -> None:
 
 
 def test_a_lost_request_for_another_host_is_repeated() -> None:
-    """If the record with the new host was not chosen, a node that left kept its vote in the group for ever. Simulated
-    campaigns with groups found this."""
+    """Otherwise a node that leaves would keep its vote in the group for ever."""
     engine, at = Other(), 1
     runtime = node_of(engine)
     for id_ in (1, 2):
@@ -341,7 +337,7 @@ def test_a_lost_request_for_another_host_is_repeated() -> None:
 
 
 def test_a_group_is_made_after_its_voters_were_replaced() -> None:
-    """A replacement that began before there were groups ends without them. Two of them left a group without a majority."""
+    """A replacement that began before there were groups ends without them. Two could leave a group without a majority."""
     engine, done, at = Other(), Mock(done=lambda: False), 1
     engine.now = lambda: at  # type: ignore[method-assign]
     runtime = node_of(engine)

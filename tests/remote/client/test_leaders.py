@@ -210,7 +210,7 @@ def test_each_group_has_its_leader_and_leases_stay() -> None:
 
 
 def test_the_class_of_a_command_decides_its_node_and_no_earlier_call() -> None:
-    """A table of class names in the process once made a seed of the campaign depend on the seeds before it."""
+    """Otherwise a seed of the campaign would depend on the seeds before it."""
 
     def command_of_a_namesake() -> Any:
         class Till(Lock):

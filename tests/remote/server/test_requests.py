@@ -148,7 +148,7 @@ def test_an_unfinished_command_needs_only_the_memory_of_its_bytes() -> None:
 )  # fmt: skip
 @pytest.mark.parametrize("step", [100, 1 << 18])
 def test_parsing_takes_linear_time(data: bytes, step: int) -> None:
-    """Each of these inputs took seconds with a parser that looked at bytes again."""
+    """Each of these inputs takes seconds with a parser that looks at bytes again."""
     reader = RequestReader(LIMIT)
     begun = time.process_time()
     try:
