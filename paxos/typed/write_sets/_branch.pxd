@@ -27,7 +27,7 @@ cdef class Branch:
     cdef Admission _admission
     cdef bytes _tip                 # the id of the last write set
     cdef object _made_at, _steady, _time
-    cdef bint _wants_page
+    cdef bint _wants_page, _has_old_pauses
 
     # Of the open write set:
     cdef dict _failures

@@ -78,6 +78,7 @@ cdef class Branch:
         self._context = WriteSetContext(agreed.context)
         self._admission = Admission(system)
         self.pending = []
+        self._has_old_pauses = bool(agreed.pauses)      # otherwise the class of this leader has caused all of them
 
         # Of the open write set:
         self._requests = []                     # an `Answered` for each request
@@ -298,7 +299,7 @@ cdef class Branch:
             self._seen = None
             leaders_before = self._system.agreed.schemas_seen.leaders
             is_takeover = leaders_before != () and schemas_seen.leaders != leaders_before
-            if pauses and is_takeover:
+            if pauses and is_takeover and self._has_old_pauses:
                 due, pauses = 0, {}  # another class leads, which may have fixed the timers. So they are tried again at once
             for machine, layout in self._layouts.items():
                 self.states[machine].lay_out(layout)
