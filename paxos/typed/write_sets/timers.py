@@ -32,6 +32,7 @@ from paxos.typed.tentative import Tentative
 #: The pause after a timer's first exception, in seconds of steady time. Each later pause doubles, up to the longest.
 FIRST_PAUSE_SECONDS: Final = 1.0
 LONGEST_PAUSE_SECONDS: Final = 300.0
+LONGEST_BACKFILL_PAUSE_SECONDS: Final = 10.0  # a deployment waits for it, and somebody may have corrected the row
 #: A pause counts from the beginning of its write set. After the time limit, it must outlast the run, or commands would starve.
 TIME_LIMIT_FACTOR: Final = 3
 #: A write set ends no further row after so many ns or bytes. The next page waits for as long as this one has taken.
@@ -139,7 +140,8 @@ class Timers:
             self._next_page = self._context.steady + FIRST_PAUSE_SECONDS  # or a poison row could kill this pause, too
             return
         self._failed(f"{what} has raised {type_name(type(error))}{row}", error)
-        length = min(2 * self.pauses.get(name, _NO_PAUSE)[1] or FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
+        longest = LONGEST_BACKFILL_PAUSE_SECONDS if name.startswith(_BACKFILL) else LONGEST_PAUSE_SECONDS
+        length = min(2 * self.pauses.get(name, _NO_PAUSE)[1] or FIRST_PAUSE_SECONDS, longest)
         if isinstance(error, TimeoutError):
             length = max(length, TIME_LIMIT_FACTOR * (self._state.machine.time_limit or 0))
         self.pauses[name] = self._context.steady + length, length

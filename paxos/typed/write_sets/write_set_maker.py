@@ -406,6 +406,8 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
             text = f"{what}: {error}. Nothing was changed, and the callers try again"
         elif isinstance(error, ValueBlocked):
             text = f"{what}: {error}. Commands go on. {how_to_resume(self._host.state.name)}"
+        elif what.startswith("the backfill "):
+            text = f"{what}. It soon tries that page again. Correct or delete the row, or deploy a correction"
         else:
             text = (
                 f"{what} at instance {instance}. The nodes go on. The call has changed nothing. Deploy a correction. A command "
