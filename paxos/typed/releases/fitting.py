@@ -64,8 +64,12 @@ def check_fit(states: Mapping[int, StoredState], own: Schema, known: RecordedSch
     verdict = candidate.verdict(layout_error, row_error)
     if verdict.refusal:
         raise SchemaDiffers(verdict.refusal)
-    due = [(state, name) for id_, state in states.items() for name in backfilled_tables(own.owners[id_])]
-    unfinished = [state.progress(name) for state, name in due if not state.is_filled(name)]
+    unfinished = [
+        f"the backfill {name} will run over {state.tables[table].rows.count - state.position(name)[0]:,} rows"
+        for id_, state in indexed.items()
+        for name, table in backfilled_tables(own.owners[id_]).items()
+        if not state.is_filled(name) or state.records[name] not in ("", table)
+    ]
     return [
         each for each in (*candidate.history_warnings(states, own.description), verdict.warning, *unfinished) if each
     ]

@@ -282,8 +282,8 @@ class Relying(Squaring, Numbers):
 
 def test_a_row_that_raises_stops_only_its_backfill_until_a_correction() -> None:
     async def story(cluster: SimCluster) -> None:
-        await cluster.execute(Numbers.put([*range(-10, 10)]))
-        assert "invert has not run" in (await rehearsed(cluster, Failing)).warnings[0]
+        await cluster.node(1).execute(Numbers.put([*range(-10, 10)]))
+        assert "invert will run over 20 rows" in (await rehearsed(cluster, Failing)).warnings[0]
         await roll_out(cluster, Failing)  # readiness does not wait
         await cluster.sleep(5)
         await cluster.execute(Failing.put([10]))
@@ -301,19 +301,20 @@ def test_a_row_that_raises_stops_only_its_backfill_until_a_correction() -> None:
     alarms = play(Numbers, story)
     assert {(each.kind, type(each.error)) for each in alarms} == {("command-failed", ZeroDivisionError)}
     assert "Failing.numbers[0]" in alarms[0].text
+    assert "raises=" not in alarms[0].text
     assert len(alarms) < 15
 
 
-def test_a_stuck_cursor_keeps_no_deleted_key() -> None:
+def test_a_stuck_one_keeps_no_deleted_key_and_soon_goes_on() -> None:
     async def story(cluster: SimCluster) -> None:
         await cluster.execute(Numbers.put([*range(-9, 10)]))
         await roll_out(cluster, Forgetting)
-        await cluster.sleep(5)
+        await cluster.sleep(260)
         for deleted in -1, 0:
             state = applied_state(cluster.machine(1)).present()
             assert state.tables["numbers"].rows.get(state.position("invert")[1]) is not None
             await cluster.node(1).execute(Forgetting.forget(deleted))
-        await cluster.sleep(20)
+        await cluster.sleep(12)  # the pause has stayed short
         assert await cluster.node(1).read(Forgetting.counts()) == (17, 19)
 
     class Forgetting(Failing):
