@@ -339,8 +339,7 @@ class NodeRuntime:
     def purger(self) -> Purger:
         from paxos.node.purger import Purger  # lazy: most clusters are never purged
 
-        backlog = None if self.archiver is None else self.archiver.backlog
-        return Purger(self._platform, self.groups, self.cluster.versions, self.tasks, backlog)
+        return Purger(self._platform, self.groups, self.cluster.versions, self.tasks, self.archiver)
 
     def do_regular_work(self) -> None:
         """Does the regular work. Even a group without events may have calls to time out, for example if the disk hangs."""
