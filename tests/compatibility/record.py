@@ -16,7 +16,7 @@ from tempfile import TemporaryDirectory
 from compatibility import layouts, recipes
 from compatibility import shop as shops
 from compatibility.cluster import NODES, new_cluster
-from compatibility.service import DEADLINE, fill, running
+from compatibility.service import DEADLINE, KINDS, fill, purge, running
 from compatibility.versions import PRESENT, spoken
 from ports import free_port
 from process_cluster import wait_until
@@ -50,9 +50,13 @@ def record(folder: Path) -> None:
     with TemporaryDirectory() as scratch:
         directory, archive, code = (Path(scratch, name) for name in ("1", "archive", "code"))
         with shops.loaded(code, shops.FIRST) as shop:
-            with running(directory, 1, {1: f"127.0.0.1:{free_port()}"}, shop, archive) as (node, serve):
+            cluster = {1: f"127.0.0.1:{free_port()}"}
+            with running(directory, 1, cluster, shop, archive, kinds={"counter": KINDS["counter"]}) as (node, _):
                 node.wait_ready(DEADLINE)
                 node.admin.upgrade(timeout=DEADLINE)
+                purge(node)
+            with running(directory, 1, cluster, shop, archive) as (node, serve):
+                node.wait_ready(DEADLINE)
                 noted = fill(node, serve, shop)
                 wait_until(lambda: node.status().archive_lag == 0, "the archive has all writes")
             pack(folder / "directory.tar.xz", directory)

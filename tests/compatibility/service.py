@@ -135,18 +135,18 @@ SHARING = {1: "counter", 2: "dict"}
 @contextmanager
 def running(
     directory: Path, node_id: int, cluster: dict[int, str], shop: Any, archive: Path | None = None,
-    noted: dict[str, Any] | None = None,
+    noted: dict[str, Any] | None = None, kinds: dict[str, Any] | None = None,
 ) -> Iterator[tuple[paxos.SyncNode, str]]:  # fmt: skip
     """Yields a node of the service, and the address at which it serves the database. ``shop`` is a class of shop.py.
 
-    With ``noted``, the node has only the kinds of those files.
+    With ``noted``, the node has only the kinds of those files. With ``kinds``, it has only these.
     """
     later = {kind: each for kind, each in LATER_KINDS.items() if noted is None or kind in groups_in(noted)}
     with TemporaryDirectory() as folder:  # the path of a socket must be short
         serve = f"unix:{folder}/s"
         with paxos.SyncNode.open(
-            directory, node_id=node_id, cluster=cluster, state_machine=Bank, kinds=KINDS | later | {"shop": shop},
-            serve=serve, archive=archive, **OPTIONS,
+            directory, node_id=node_id, cluster=cluster, state_machine=Bank,
+            kinds=kinds or KINDS | later | {"shop": shop}, serve=serve, archive=archive, **OPTIONS,
         ) as node:  # fmt: skip
             try:
                 yield node, serve
@@ -171,15 +171,19 @@ def rows(number: int) -> list[tuple[int, str, bytes]]:
     return [(100 * number + each, f"item {number}.{each}", bytes([each]) * 700 * each) for each in range(10)]
 
 
-def fill(node: paxos.SyncNode, serve: str, shop: Any) -> dict[str, Any]:
-    """Writes the data into a new cluster. Returns what a user would have noted: cursors and tokens."""
-    node.create_group("dropped", kind="counter").execute(Counter.add("gone", 1))
-    groups = {kind: node.create_group(kind, kind=kind) for kind in GROUPS}
-    node.drop_group("dropped")
-    noted: dict[str, Any] = {"cursors": {}, "tokens": [], "shared leases": [*SHARING.values()]}
-    groups["counter"].execute(Counter.add("purged", 1), key="before the purge")
+def purge(node: paxos.SyncNode) -> None:
+    """Purges a new cluster, whose only kind is the counter. The other kinds come later, so the log keeps their records."""
+    node.create_group("counter", kind="counter").execute(Counter.add("purged", 1), key="before the purge")
     node.admin.purge()
-    noted["purged"] = True
+
+
+def fill(node: paxos.SyncNode, serve: str, shop: Any) -> dict[str, Any]:
+    """Writes the data, after ``purge``. Returns what a user would have noted: cursors and tokens."""
+    groups = {"counter": node.group("counter")}
+    node.create_group("dropped", kind="counter").execute(Counter.add("gone", 1))
+    groups |= {kind: node.create_group(kind, kind=kind) for kind in GROUPS if kind not in groups}
+    node.drop_group("dropped")
+    noted: dict[str, Any] = {"cursors": {}, "tokens": [], "shared leases": [*SHARING.values()], "purged": True}
     for name, bank in banks(node).items():
         bank.admin.set_key_lifetime(YEAR)  # an outage does not count, so these keys never expire in a test
         noted["cursors"][name] = bank.read(Bank.books(), with_cursor=True)[1]

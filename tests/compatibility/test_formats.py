@@ -13,7 +13,7 @@ import pytest
 
 from commands import printed
 from compatibility import shop as shops
-from compatibility.service import DEADLINE, GROUPS, ROUNDS, check, groups_in, running
+from compatibility.service import DEADLINE, ROUNDS, check, groups_in, running
 from compatibility.versions import ROLLING, content, spoken, unpack
 from paxos.offline import Recovery, make_cluster, restore, verify, verify_backup
 from paxos.recipes import Counter
@@ -59,7 +59,7 @@ def test_the_directory_is_verified(directory: Path, noted: dict[str, Any]) -> No
     report = verify(directory)
     assert content(directory) == before
     assert report.findings == []
-    of_the_purge = len(GROUPS) + 1 if noted.get("purged") else 0
+    of_the_purge = 2 if noted.get("purged") else 0  # of the first group, and of the counter
     assert report.all_checkpoints == len(groups_in(noted)) + 1 + of_the_purge
 
 
