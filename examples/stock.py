@@ -69,6 +69,8 @@ class Stock(paxos.StateMachine):
         return self.sql("select instance, mark from marks order by instance")
 
     def snapshot(self, writer: paxos.SnapshotWriter) -> Callable[[], None]:
+        for statement in "rollback", "pragma wal_checkpoint(truncate)", "begin":  # so a purge also clears the WAL
+            self.sql(statement)
         pinned = sqlite3.connect(self.path, isolation_level=None, check_same_thread=False)
         pinned.executescript("begin; select count(*) from marks")  # this connection sees no later commit
 

@@ -414,8 +414,8 @@ class Admin(_Admin):
     async def purge(self, *, timeout: float = 60.0) -> list[str]:
         """Makes all members delete the log, the checkpoints, the events and the results from before now. Writes go on.
 
-        Afterwards no data directory has what was deleted before the call. Once the order is recorded, each member carries it
-        out even if this call fails, or the member is down now. See ``paxos help your-data``.
+        Afterwards no file of the library has what was deleted before the call. Once the order is recorded, each member carries
+        it out even if this call fails, or the member is down now. See ``paxos help your-data``.
 
         :param timeout: the seconds within which some member must make progress. The whole call has no time limit.
         :returns: the locations of the members' archives. These archives, and all earlier backups, still have the data.

@@ -405,7 +405,8 @@ def purge(at: Target, timeout: float) -> None:
     archives = at.run(lambda client: client.admin.purge(timeout=timeout), late=". You may repeat the command")
     click.echo("all members have purged their data directories")
     for archive in archives:
-        click.echo(f"the archive {archive} still has the old data, until its retention window has passed")
+        click.echo(f"the archive {archive} still has the old data, for up to 1.5 retention windows and a day")
+    click.echo("the free pages in files of your own state machines may have old data. Only their class can clear them")
     click.echo("earlier backups and exports still have the old data. The cluster does not know where they are")
 
 

@@ -327,6 +327,10 @@ class StateMachine:
     def _paxos_forget(self) -> None:
         """Drops the remains of deleted data. All nodes call this at the same instance of a purge."""
 
+    def _paxos_wipe(self, purge: int) -> bool:
+        """Overwrites the unused parts of this node's files in the background. Returns whether that is done for this purge."""
+        return True
+
     def _paxos_share(self, folder: Path) -> list[Path]:
         """Returns the open files that the Unix group in the ``share`` option may read. They get links in ``folder``."""
         return []
@@ -528,6 +532,10 @@ def scrub_hook(machine: StateMachine) -> Callable[[int], Callable[[], int] | Non
 def clear_hook(machine: StateMachine) -> Callable[[Any, Any], Awaitable[None]]:
     """Returns the function that a leader awaits before a purge."""
     return machine._paxos_clear
+
+
+def wipe_hook(machine: StateMachine) -> Callable[[int], bool]:
+    return machine._paxos_wipe
 
 
 def forget_hook(machine: StateMachine) -> Callable[[], None]:

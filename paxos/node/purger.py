@@ -4,9 +4,10 @@ A ``Purge`` record in the first group orders all nodes to do so, also those that
 
 1. It waits until each group has applied ``Forget``, which drops the events and the results. The leader of the group proposes it.
 2. It waits until the archive has all values so far, and ends the present segment of the log.
-3. Each group makes a checkpoint, builds its state on disk again from it, and deletes its older checkpoints.
+3. Each group replaces its marks, makes a checkpoint, and deletes the older ones. A database overwrites its free slots.
 4. The engine deletes the old segments, as it does with corrupt ones. So it keeps all promises and votes (rule 15).
-5. The node deletes the data that it has set aside, and writes the file ``purged``. After a crash before that, it begins again.
+5. The node waits until the archive has the new checkpoints, so that a restore of the newest state begins with them.
+6. It deletes the data that it has set aside, and writes the file ``purged``. After a crash before that, it begins again.
 """
 
 import re
@@ -23,7 +24,7 @@ from paxos.group.tasks.completion import nanoseconds
 from paxos.group.tasks.messages import AskPurged, Purged
 from paxos.group.tasks.retry import Retry
 from paxos.group.tasks.runner import Future, Task, Tasks
-from paxos.machine.statemachine import clear_hook
+from paxos.machine.statemachine import clear_hook, wipe_hook
 from paxos.native.log.freeing import remove_tree
 from paxos.native.log.quarantine_mark import replace
 from paxos.node.cluster.commits import catch_up, commit
@@ -33,7 +34,7 @@ from paxos.node.platform import Platform
 from paxos.syscalls import sync_path
 
 if TYPE_CHECKING:
-    from paxos.node.archive.backlog import Backlog
+    from paxos.node.archive.archiver import Archiver
 
 FORMAT: Final = 8
 FILE: Final = "purged"
@@ -51,10 +52,10 @@ class Purger:
     """The purges of one node. Use it on the applying thread only."""
 
     def __init__(
-        self, platform: Platform, groups: Groups, versions: Versions, tasks: Tasks, backlog: Backlog | None
+        self, platform: Platform, groups: Groups, versions: Versions, tasks: Tasks, archiver: Archiver | None
     ) -> None:
         self._groups, self._first, self._versions, self._tasks = groups, groups.first, versions, tasks
-        self._backlog, self._directory = backlog, platform.directory
+        self._archiver, self._directory = archiver, platform.directory
         self._archive = "" if platform.archive is None else platform.archive[0].store.location
         self._engine, self._files = groups.first.engine.node, groups.first.engine.files()
         self._done = 0  # the number of the last purge that this node has completed
@@ -65,7 +66,7 @@ class Purger:
 
     # -- the call
 
-    async def purge(self, timeout: float) -> list[str]:
+    async def purge(self, timeout: float, *, is_first: bool = True) -> list[str]:
         """Orders a purge, and waits for all members. Returns their archives."""
         first, table = self._first, self._groups.table
         await catch_up(first, self._tasks, deadline := self._tasks.now() + nanoseconds(timeout))
@@ -76,16 +77,18 @@ class Purger:
         members, rows = first.members.present().version, table.rows.copy()
         order = Purge(first.applier.table_applied + 1, table.newest)
         await commit(first, self._tasks, order.encode(), Retry(deadline / 1e9), repeatable=True)
-        archives = await self._await_members(AskPurged(order.number), timeout)
+        answers = await self._await_members(AskPurged(order.number), timeout)
         # A node that gets a group after its own purge may fetch old data from a slower node. Then all purge again.
         await catch_up(first, self._tasks, self._tasks.now() + nanoseconds(timeout))
         has_moves = any(table.rows.get(id_, row).placement != row.placement for id_, row in rows.items())
-        return await self.purge(timeout) if has_moves or first.members.present().version != members else archives
+        if has_moves or first.members.present().version != members or (is_first and any(it.again for it in answers)):
+            return await self.purge(timeout, is_first=False)
+        return sorted({printable(answer.archive) for answer in answers if answer.archive})
 
-    async def _await_members(self, question: AskPurged, timeout: float) -> list[str]:
+    async def _await_members(self, question: AskPurged, timeout: float) -> list[Purged]:
         first, deadline = self._first, self._tasks.now() + nanoseconds(timeout)
         answers: dict[int, Purged] = {}
-        silent = Purged(question, "it is down, or has not applied the order yet", 0, "")
+        silent = Purged(question, "it is down, or has not applied the order yet", 0, "", False)
         while waits := {node: why for node in first.members.present().ids if (why := answers.get(node, silent).waits)}:
             if self._tasks.now() >= deadline:
                 reasons = "; ".join(f"node {node}: {printable(why)}" for node, why in waits.items())
@@ -97,11 +100,12 @@ class Purger:
                 if answer.steps > answers.get(node, silent).steps:
                     deadline = self._tasks.now() + nanoseconds(timeout)
                 answers[node] = answer
-        return sorted({printable(answer.archive) for answer in answers.values() if answer.archive})
+        return [*answers.values()]
 
     def _answer(self, question: AskPurged) -> Purged:
         waits = "" if self._done >= question.number else next(iter(self._waits.values()), "it is still at work")
-        return Purged(question, waits[:2000], self._steps, self._archive)
+        again = not waits and any(map(_keeps_marks, self._groups.running.values()))
+        return Purged(question, waits[:2000], self._steps, self._archive, again)
 
     # -- the steps
 
@@ -160,10 +164,11 @@ class Purger:
             self._engine.report_corrupt_segment(0)
             await self._await_archive()  # for the values that have come meanwhile
             made: dict[int, int] = {}  # by group: the instance of its new checkpoint
-            checkpoint, again = partial(_checkpoint, order, made), partial(_checkpoint_rebuilt, order, made)
-            await self._in_each_group(checkpoint, _rebuild, again, partial(_remove_older, made))
+            checkpoint, again = partial(_checkpoint, order, made), partial(_checkpoint_again, order, made)
+            await self._in_each_group(_replace_marks, checkpoint, again, partial(_remove_older, made), _wipe)
             self._groups.files.erase()
             await self._repeat(partial(self._free_log, segment))
+            await self._await_archived_checkpoints()
             await self._repeat(partial(self._tasks.run, partial(self._finish, aside, stamp)))
         self._done = order.number if await self._tasks.run(partial(self._has_stamp, stamp)) else self._done
         return None
@@ -171,15 +176,23 @@ class Purger:
     async def _await_archive(self) -> None:
         """A living group keeps its log for the archive by itself (rule 74), but a dropped one does not."""
 
-        async def lacks(backlog: Backlog, id_: int, end: int) -> str | None:
-            has_all = id_ not in backlog.groups or backlog.of(id_).end >= end
-            return (
-                None if has_all else f"the archive still lacks values of {group_title(backlog.groups[id_].group.name)}"
-            )
+        async def lacks(archiver: Archiver, id_: int, end: int) -> str | None:
+            if (tracked := archiver.backlog.groups.get(id_)) is None or archiver.backlog.of(id_).end >= end:
+                return None
+            return f"the archive still lacks values of {group_title(tracked.group.name)}"
 
-        if (backlog := self._backlog) is not None:
-            for id_, end in [(id_, each.chosen()) for id_, each in backlog.groups.items()]:
-                await self._repeat(partial(lacks, backlog, id_, end))
+        if (archiver := self._archiver) is not None:
+            for id_, end in [(id_, each.chosen()) for id_, each in archiver.backlog.groups.items()]:
+                await self._repeat(partial(lacks, archiver, id_, end))
+
+    async def _await_archived_checkpoints(self) -> None:
+        async def lacks(group: GroupRuntime) -> str | None:
+            at = 0 if group.closed else group.agreed.forgotten_at
+            has_it = not at or self._archiver is None or self._archiver.ask_for_checkpoint(group.id, at)
+            return None if has_it else f"the archive still lacks the checkpoint of {group_title(group.name)}"
+
+        for group in [each for each in self._groups.running.values() if await lacks(each)]:  # begins all uploads
+            await self._repeat(partial(lacks, group))
 
     async def _needs_space(self) -> str | None:
         return "its disk is full" if self._first.engine.status().disk_full else None  # the log needs its spares then
@@ -252,18 +265,30 @@ async def _checkpoint(order: Purge, made: dict[int, int], group: GroupRuntime) -
     return why
 
 
-async def _rebuild(group: GroupRuntime) -> None:
-    """The files of a state on disk have old marks and free blocks. A restore into an empty folder leaves them out."""
-    if group.recovery.repair is not None:
-        await group.recovery.repair.rebuild()
+def _keeps_marks(group: GroupRuntime) -> bool:
+    """Whether only a checkpoint lets the group delete its marks. A snapshot may copy them into that checkpoint."""
+    return group.applier.marked is not None and group.applier.marked.replays_from_checkpoint
 
 
-async def _checkpoint_rebuilt(order: Purge, made: dict[int, int], group: GroupRuntime) -> str | None:
-    """The first snapshot may be a copy of the old files, with their marks."""
-    if group.recovery.repair is None:
+async def _replace_marks(group: GroupRuntime) -> None:
+    """The marks have results and events. A state machine deletes them when it commits the next instance."""
+    if group.applier.marked is not None:
+        await _confirm_majority(group)
+
+
+async def _checkpoint_again(order: Purge, made: dict[int, int], group: GroupRuntime) -> str | None:
+    if not _keeps_marks(group):
         return None
-    await _confirm_majority(group)
+    await _replace_marks(group)
     return await _checkpoint(order, made, group)
+
+
+async def _wipe(group: GroupRuntime) -> str | None:
+    applier = group.applier
+    if applier.marked is not None and (applier.stopped or applier.suspended or applier.readable() < 0):
+        return "its state is being built again"
+    is_done = all(wipe_hook(machine)(group.agreed.forgotten) for machine in group.agreed.machines.values())
+    return None if is_done else "its file is still being overwritten, or an old transaction still reads it"
 
 
 async def _remove_older(made: dict[int, int], group: GroupRuntime) -> str | None:

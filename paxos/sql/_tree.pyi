@@ -63,6 +63,8 @@ class Slots(Trees):
         Ignores the oldest pins of other processes if these together hold much more than one copy of the store.
         """
     def first_free(self) -> int: ...
+    def wipe(self, first: int, count: int) -> None:
+        """Overwrites the free ones among these slots with zeros."""
     def cut(self, most: int) -> int:
         """Forgets free slots at the end, and returns their number."""
 

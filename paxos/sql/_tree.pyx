@@ -605,6 +605,12 @@ cdef class Slots(Trees):
         # After a slow search for pins, delay the next search, so that its cost is spread over more commits.
         self.collect_at = left + left // 16 + FEW_SLOTS + self.searched // 1000 * FAN_ENTRIES
 
+    def wipe(self, int64_t first, int64_t count):
+        cdef bytes zeros = bytes(PAGE_BYTES)
+        for slot in range(first, min(first + count, self.end)):
+            if not self.taken[slot]:
+                self.check(self.transfer(True, <uint32_t>slot, <char *>zeros, PAGE_BYTES))
+
     def cut(self, int64_t most):
         cdef int64_t before = self.end
         while before - self.end < most and not self.taken[self.end - 1]:

@@ -478,6 +478,11 @@ class Database(StateMachine):
 
         await unused_bytes.clear(pin, tasks, propose)
 
+    def _paxos_wipe(self, purge: int) -> bool:
+        is_done = self._opened().wipe(purge)
+        self._seat.rest()
+        return is_done
+
     def stored_bytes(self) -> int:
         return max(self._state.end(), 1) * PAGE_BYTES
 

@@ -9,7 +9,7 @@ data that ties the store to instances of the log.
 
 Each commit *publishes* a head in slot 0 for the readers, with the next *generation*. A reader *pins* its generation, so that
 its slots are not reused. A sync writes a *durable head* to slot 1 or 2 in turn, so a torn write leaves the other one intact.
-Syncing and shrinking are generators, which :meth:`PageStore.step` advances in the background.
+Syncing, shrinking and wiping are generators, which :meth:`PageStore.step` advances in the background.
 """
 
 import contextlib
@@ -103,6 +103,7 @@ class PageStore:
         self._unsynced = 0  # pages plus instances since the last sync
         self._rounds = 0  # the rounds of shrinking that are due even if the store is busy
         self._tended = 0  # the generation at the last call of `tend`
+        self._purge, self._wiped = (0, 0), 0  # a purge and the first generation after its record; the last wiped purge
         self._work: Iterator[None] | None = None
         self._join: Callable[[], None] = lambda: None
         self._failure: Exception | None = None
@@ -335,8 +336,7 @@ class PageStore:
         # A busy store soon reuses the slots that it frees between two syncs.
         elif self._work is None and self.upload == EMPTY and (idle or self._rounds or self._waste() > 2 * _SYNC_PAGES):
             open_it()
-            oldest = min(self._slots.own_pins.copy().values(), default=before)
-            if oldest >= before and not self._slots.is_pinned_before(before):  # else a long reader holds the slots
+            if not self._is_read_before(before):  # else a long reader holds the slots
                 self._rounds = max(self._rounds - 1, 0)
                 _shrinking.add(work := self._shrinking())
                 self._begin(work)
@@ -381,6 +381,32 @@ class PageStore:
                 self._unsynced += len(numbers)
                 self._publish([old])
         return True
+
+    def wipe(self, purge: int) -> bool:
+        """Overwrites what only earlier states have used (rule 105). Call it until it returns True for this purge."""
+        if self._wiped != purge:
+            self._begin(self._wiping(purge))
+        return self._wiped == purge
+
+    def _wiping(self, purge: int) -> Iterator[None]:
+        yield from self._syncing()  # drops the old marks
+        with self._lock:
+            self._purge = _, clean = self._purge if self._purge[0] == purge else (purge, self.durable[0])
+            if self._is_read_before(clean):
+                return
+            self._slots.collect(self.durable)
+        for first in range(0, self._slots.end, PAGES_AT_ONCE):
+            if self._closing:
+                return
+            with self._lock:
+                self._slots.wipe(first, PAGES_AT_ONCE)
+            yield from self._syncing() if self._unsynced >= _SYNC_PAGES or not first % _CUT_SLOTS else [None]
+        yield from self._syncing()
+        self._wiped = purge
+
+    def _is_read_before(self, generation: int) -> bool:
+        oldest = min(self._slots.own_pins.copy().values(), default=generation)
+        return oldest < generation or self._slots.is_pinned_before(generation)
 
     # -- the descriptor
 

@@ -15,7 +15,7 @@ import pytest
 import paxos
 import paxos.sql
 from commands import complaint, printed
-from disk_machines import Notes
+from disk_machines import Tidy
 from erased import secret, secrets_in
 from nodes import DEADLINE, Journal, book
 from paxos.kv import values
@@ -48,11 +48,15 @@ class Shop(paxos.Replicated):
         return self.emails.pop(number)
 
     @paxos.query
+    def has(self, email: str) -> bool:
+        return email in self.emails.values()
+
+    @paxos.query
     def all(self) -> dict[int, str]:
         return dict(self.emails.items())
 
 
-class Echo(Notes):
+class Echo(Tidy):
     """Stores no value in its rows. But the marks have each value, as a result and as an event."""
 
     def apply(self, instance: int, value: bytes) -> object:
@@ -196,6 +200,39 @@ def test_recycled_segments_are_purged_and_the_archive_is_named(tmp_path: Path) -
         assert secrets_in(tmp_path / "archive") == {"spare"}
 
 
+def test_a_restore_of_the_newest_state_has_no_erased_text(tmp_path: Path) -> None:
+    with running(tmp_path / "data", archive=tmp_path / "archive") as nodes:
+        write_and_erase(nodes)
+        rows = live_rows(nodes, 1)
+        nodes[3].admin.purge()
+    restore(tmp_path / "archive", to=tmp_path / "new", nodes=[1], copy=False)
+    with running(tmp_path / "new", 1) as nodes:
+        assert live_rows(nodes, 1) == rows
+        assert secrets_in(nodes.path) == set()
+
+
+def test_a_query_leaves_no_argument_in_a_file(tmp_path: Path) -> None:
+    with running(tmp_path, 1) as nodes:
+        assert not nodes[1].read(Shop.has(secret("a")), timeout=DEADLINE)
+        wait_until(lambda: not secrets_in(tmp_path), "the file running-calls forgets the query")
+
+
+def test_a_purge_waits_for_an_old_transaction_while_the_database_serves(tmp_path: Path) -> None:
+    with running(tmp_path, 1) as nodes:
+        nodes[1].create_group("db", kind="sql", timeout=DEADLINE)
+        with nodes.sql() as db, nodes.sql() as reader:
+            db.executescript(f"create table people (email); insert into people values ('{secret('row')}')")
+            reader.execute("begin").execute("select count(*) from sqlite_schema").fetchall()
+            db.execute("delete from people")
+            while "an old transaction" not in complaint(1, "admin", "purge", "--at", nodes.at(1), "--timeout", 1):
+                pass
+            db.execute("insert into people values ('live')")
+            assert reader.execute("select * from people").fetchall() == [(secret("row"),)]
+            reader.execute("commit")
+            nodes[1].admin.purge()
+            assert (secrets_in(tmp_path), reader.execute("select * from people").fetchall()) == (set(), [("live",)])
+
+
 def test_an_observer_purges_too(tmp_path: Path) -> None:
     with running(tmp_path, 1) as nodes:
         group = nodes[1].create_group("kept", kind="shop", timeout=DEADLINE)
@@ -204,7 +241,11 @@ def test_an_observer_purges_too(tmp_path: Path) -> None:
         nodes.start(2)
         for each in group, nodes[1]:
             each.execute(Shop.announce(secret("event")), timeout=DEADLINE)
-        wait_until(lambda: secrets_in(tmp_path / "2"), "the observer has the event")
+        nodes[1].create_group("echo", kind="echo", timeout=DEADLINE).execute(secret("mark").encode(), timeout=DEADLINE)
+        nodes[1].create_group("db", kind="sql", timeout=DEADLINE)
+        with nodes.sql() as db:
+            db.executescript(f"create table t (a); insert into t values ('{secret('row')}'); delete from t")
+        wait_until(lambda: secrets_in(tmp_path / "2") == {"event", "mark", "row"}, "the observer has the texts")
         nodes[2].admin.purge(timeout=10)
         assert secrets_in(tmp_path) == set()
 

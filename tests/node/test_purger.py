@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 import paxos
-from disk_machines import Table
+from disk_machines import Tidy
 from erased import secret, secrets_among
 from paxos.native.engine import formats
 from paxos.testing import SimCluster
@@ -16,11 +16,26 @@ from simulation.runner import Outcome, Plan, run
 pytestmark = pytest.mark.slow
 
 
-class Sink(Table):
+class Sink(Tidy):
     """Keeps no value, so only the log has them."""
 
     def apply(self, instance: int, value: bytes) -> object:
         return self.insert(len(value))
+
+
+class Unrestorable(Cellar):
+    """Has a bug that no restart meets, because its files are intact."""
+
+    def restore(self, reader: paxos.SnapshotReader) -> None:
+        raise NameError("a typo")
+
+
+class WithSpare(SimCluster):
+    """Only three nodes bootstrap this cluster."""
+
+    def _below(self, nodes: int, options: Any) -> tuple[list[bool], list[int], dict[str, Any]]:
+        direct, drifts, below = super()._below(nodes, options)
+        return direct, drifts, below | {"first": 3}
 
 
 def cluster(**options: Any) -> SimCluster:
@@ -73,6 +88,85 @@ def test_a_slow_node_has_no_old_marks_in_a_checkpoint_that_others_may_fetch() ->
         assert secrets_among([max(each for each in files if each[0].endswith("-0.data"))[1]]) == {"3"}
 
     with SimCluster(Cellar, seed=1, archive="/archive") as sim:
+        sim.run(main())
+
+
+@pytest.mark.parametrize("machines", [1, 2])
+def test_the_files_of_a_user_lose_their_marks_and_are_never_built_again(machines: int) -> None:
+    async def main() -> None:
+        for machine in range(machines):
+            await sim.node(1).execute(b"1", machine=machine)
+        await sim.node(1).admin.purge()
+        assert all_secrets(sim) == set()
+        assert [await node.read(b"", machine=machines - 1) for node in sim.nodes] == [[1]] * 3
+
+    with SimCluster(dict.fromkeys(range(machines), Unrestorable), seed=1) as sim:
+        sim.run(main())
+
+
+def test_old_marks_that_a_purged_node_has_fetched_are_purged_again() -> None:
+    class Slow(Vault):
+        async def _paxos_clear(self, tasks: Any, propose: Any) -> None:
+            while holds:
+                await tasks.sleep(0.1)
+
+    async def main() -> None:
+        await sim.node(1).create_group("slow", kind="slow", voters=[2, 3])
+        await sim.node(1).execute(b"1", machine=0)
+        purge = asyncio.create_task(sim.node(2).admin.purge())
+        await sim.sleep(5)
+        assert secrets_at(sim, 1) == set()
+        await sim.crash(1)
+        for _ in range(3):
+            await sim.node(2).execute(b"2", machine=0)
+        for node in 2, 3:
+            await sim.node(node).admin.checkpoint()
+        await sim.start(1)
+        await sim.settle()
+        assert "1" in secrets_at(sim, 1)
+        holds.clear()
+        await purge
+        assert "1" not in all_secrets(sim)
+
+    holds, tuning = [True], paxos.Tuning(log_hold=0)
+    with SimCluster({0: Cellar, 1: Cellar}, kinds={"slow": Slow}, seed=1, tuning=tuning) as sim:
+        sim.run(main())
+
+
+def test_a_node_that_restarts_right_after_the_record_still_deletes_its_marks() -> None:
+    async def main() -> None:
+        await sim.node(1).execute(b"1")
+        archive_fails(sim, 1)
+        with pytest.raises(paxos.OutcomeUnknown, match="the archive still lacks values"):
+            await sim.node(1).admin.purge(timeout=3)
+        await sim.node(1).admin.checkpoint()
+        await sim.crash(1)
+        archive_fails(sim)
+        await sim.start(1)
+        await sim.sleep(20)
+        assert all_secrets(sim) == set()
+
+    with SimCluster(Cellar, nodes=1, seed=1, archive="/archive") as sim:
+        sim.run(main())
+
+
+@pytest.mark.parametrize("delay", [0, 0.1, 1])
+def test_a_purge_beside_a_replacement_reaches_the_new_member(delay: float) -> None:
+    async def main() -> None:
+        await sim.crash(4)
+        groups = sim.node(1), await sim.node(1).create_group("sink", kind="sink")
+        await groups[0].execute(Vault.add(1))
+        await groups[1].execute(secret("value").encode())
+        await sim.crash(3)
+        purge = asyncio.create_task(sim.node(2).admin.purge())
+        await sim.sleep(delay)
+        await sim.node(1).admin.replace(3, 4, "node4:1", timeout=30)
+        await sim.start(4)
+        await purge
+        assert [secrets_at(sim, node) for node in (1, 2, 4)] == [set()] * 3
+        assert (await sim.node(4).read(Vault.numbers()), await groups[1].read(b"")) == ([1], [len(secret("value"))])
+
+    with WithSpare(Vault, kinds={"sink": Sink}, nodes=4, seed=1) as sim:
         sim.run(main())
 
 

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any, Final
 
 import paxos
-from disk_machines import Table
+from disk_machines import Tidy
 from erased import files_below, secret, secrets_among
 from paxos.errors import PaxosError, ResultNotKept
 from paxos.testing.cluster import Violation
@@ -44,7 +44,7 @@ class Vault(paxos.Replicated):
         return list(self.rows.values())
 
 
-class Cellar(Table):
+class Cellar(Tidy):
     """The same on disk. Its marks have the secrets."""
 
     def apply(self, instance: int, value: bytes) -> object:

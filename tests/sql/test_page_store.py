@@ -7,6 +7,7 @@ import os
 import random
 import struct
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from unittest.mock import Mock, patch
 
@@ -158,7 +159,8 @@ def test_a_loss_of_power_at_any_step_leaves_a_whole_state(bare: Bare, store: Pag
         old, size = bare.write_lock.size, dice.randrange(1, 30)
         bare.write({n: page(count) for n in range(size) if n >= old or dice.random() < 0.5}, size)
         states[bare.instance] = bare.pages()
-        dice.choice([store.sync_soon, lambda: store.tend(Mock()), store.step, store.step])()
+        works = store.sync_soon, lambda: store.tend(Mock()), partial(store.wipe, count + 1), *[store.step] * 4
+        dice.choice(works)()
         (copy := after / store.path.name).write_bytes(file.synced[: dice.choice([None, file.size()])])
         for offset, data in dice.sample(file.writes, len(file.writes) // 2):
             write_slot(copy, offset // PAGE_BYTES, data[: dice.choice([512, PAGE_BYTES, PAGE_BYTES])])
@@ -166,6 +168,29 @@ def test_a_loss_of_power_at_any_step_leaves_a_whole_state(bare: Bare, store: Pag
             reached.add(instance := again.marks()[-1][0])
             assert seen_in(copy).pages == states[instance]
     assert len(reached) > 10
+
+
+def test_a_wipe_leaves_only_the_present_pages_and_waits_for_older_readers(bare: Bare, store: PageStore) -> None:
+    def wipe() -> bool:
+        store.wipe(7)
+        store.sync()
+        return store.wipe(7)
+
+    def fill(seed: int) -> None:
+        for end in 200, 400, 600:
+            bare.write(dict.fromkeys(range(end - 200, end), page(seed)), max(end, bare.write_lock.size))
+
+    fill(1000)
+    with contextlib.closing(store.reader()) as old:
+        fill(1001)
+        assert not wipe()
+        assert old.read(old.pages, 599, 1) == page(1000)
+    store.sync()
+    with contextlib.closing(store.reader()):  # a later reader holds nothing up
+        bare.write({0: page(1002)}, 600)
+        assert wipe()
+    assert page(1000) not in store._file.synced
+    assert bare.pages() == [page(1002), *[page(1001)] * 599]
 
 
 def test_a_small_commit_writes_three_slots_and_soon_uses_them_again(bare: Bare, store: PageStore) -> None:

@@ -88,6 +88,15 @@ class Table(OnDisk):
         return self.select()
 
 
+class Tidy(Table):
+    """Clears its own files, as the guide on purges advises."""
+
+    @override
+    def snapshot(self, writer: paxos.SnapshotWriter) -> None:
+        self.db.execute("pragma wal_checkpoint(truncate)")
+        super().snapshot(writer)
+
+
 class ThreadTable(Table):
     own_thread = True
 

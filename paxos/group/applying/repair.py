@@ -25,7 +25,6 @@ from paxos.native.engine._node_engine import GroupEngine
 #: Seconds between checks for free disk space, and between retries. A retry may fail because the freed space is still too small.
 SPACE_CHECK_SECONDS: Final = 1.0
 RETRY_SECONDS: Final = 5.0
-REBUILD_CHECK_SECONDS: Final = 0.02
 
 
 class Repair:
@@ -88,20 +87,6 @@ class Repair:
                 then()
 
         applier.run_on_worker(work, done, marked.deletion_progress)
-
-    async def rebuild(self) -> None:
-        """Builds an intact state again in empty folders, from the newest checkpoint. Run it in the tasks of the group."""
-        applier, checkpoints = self._applier, self._checkpoints
-        is_covered = checkpoints.retention.newest_is_verified and checkpoints.newest >= self._engine.first_instance()
-        if not self._state.serves or applier.suspended or applier.unverified() or not is_covered:
-            raise NotAvailable("its state on disk cannot be built again yet")
-        self._marked.require_rebuild()
-        self._state.change(StateChange.LOSE_STATE)
-        applier.suspend()
-        while self._marked.is_catching_up():
-            if applier.stopped:
-                raise NotAvailable("its state on disk could not be built again")
-            await self._tasks.sleep(REBUILD_CHECK_SECONDS)
 
     def _give_up(self, error: BaseException, why: str) -> None:
         text = f"the stored state is corrupt: {error}. {why}"

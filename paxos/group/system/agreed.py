@@ -84,6 +84,7 @@ class _Saved(msgspec.Struct, omit_defaults=True):
     cluster: str = ""
     purge: Purge | None = None
     forgotten: int = 0
+    forgotten_at: int = 0
 
 
 class _Descent(NamedTuple):
@@ -156,8 +157,8 @@ class Agreed:
         self._resets_time = False
         #: In the first group: the newest order to purge.
         self.purge: Purge | None = None
-        #: The highest number of a ``Forget`` record.
-        self.forgotten = 0
+        #: The highest number of a ``Forget`` record, and the instance of that record.
+        self.forgotten = self.forgotten_at = 0
         self.keys = KeyTable()
         self.versions = VersionTable(lambda: self.in_force)
         self._descent = _Descent("", ())  # one object, because other threads must see both fields change together
@@ -195,7 +196,7 @@ class Agreed:
     def raise_epoch(self, least: int) -> None:
         """Begins a new epoch. A named group also gets its first epoch in this way, before its first instance."""
         self._context.epoch = max(least, self.epoch + 1)
-        self.purge, self.forgotten = None, 0  # the purges of the new history may have lower numbers
+        self.purge, self.forgotten, self.forgotten_at = None, 0, 0  # later purges may have lower numbers
 
     def begin_again(self, record: NewEpoch) -> None:
         """Applies a NewEpoch record. In a restored or recovered group, it comes right after the instances that were kept."""
@@ -352,9 +353,9 @@ class Agreed:
     def order_purge(self, record: Purge) -> None:
         self.purge = max(self.purge or record, record, key=lambda each: each.number)
 
-    def forget(self, number: int) -> None:
+    def forget(self, number: int, instance: int) -> None:
         """Applies the part of a ``Forget`` record that concerns the keys and the state machines."""
-        self.forgotten = number
+        self.forgotten, self.forgotten_at = number, instance
         self.keys.drop_results()
         for machine in self.machines.values():
             forget_hook(machine)()
@@ -476,6 +477,7 @@ class Agreed:
             self._descent.cluster,
             self.purge,
             self.forgotten,
+            self.forgotten_at,
         )
         text = msgspec.json.encode(saved)
         write(sized(text) + self.times.save())
@@ -502,7 +504,7 @@ class Agreed:
         self._context.paused = saved.paused
         self._descent = _Descent(saved.cluster, saved.ancestors)
         self.pauses = saved.pauses
-        self.purge, self.forgotten = saved.purge, saved.forgotten
+        self.purge, self.forgotten, self.forgotten_at = saved.purge, saved.forgotten, saved.forgotten_at
         self._context.instance = saved.instance
         self._context.rewind()
         self._resets_time = False

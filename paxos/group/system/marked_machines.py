@@ -227,7 +227,7 @@ class MarkedMachines(Machines):
         self._oldest_needed = 0  # the first instance whose mark a replay may need
         self._snapshot_after_bytes = mark_snapshot_after or MARK_SNAPSHOT_AFTER_BYTES
         self._bytes_until_snapshot = self._snapshot_after_bytes  # at 0 or below, the next new mark gets a snapshot
-        self._replays_from_checkpoint = len(machines) > 1  # True while the marks get no snapshots
+        self.replays_from_checkpoint = len(machines) > 1  # True while the marks get no snapshots
         self._table = table  # the real table of groups; during a repair, `system.table` is a scratch table
         self._initial_system = self._system_state(io.BytesIO())  # the snapshot before instance 0
         self._system_to_load = b""  # the snapshot for the next `load_system`, if any
@@ -521,7 +521,7 @@ class MarkedMachines(Machines):
         if len(self._machines) == 1:
             with suppress(_TooLarge):
                 snapshot = self._system_state(_Bounded())
-        self._replays_from_checkpoint = not snapshot
+        self.replays_from_checkpoint = not snapshot
         if snapshot:
             self._bytes_until_snapshot = max(self._snapshot_after_bytes, 2 * len(snapshot))
         else:  # a failed attempt is expensive, so the next one comes much later
@@ -602,7 +602,7 @@ class MarkedMachines(Machines):
         return self._folders.steps
 
     def note_checkpoint(self, instance: int) -> None:
-        if self._replays_from_checkpoint:
+        if self.replays_from_checkpoint:
             self._oldest_needed = max(self._oldest_needed, instance - 1)
 
     @contextmanager
@@ -624,6 +624,7 @@ class MarkedMachines(Machines):
                 self._due_events.clear()
             if replaced:
                 self._oldest_needed = instance
+            if replaced or self.agreed.forgotten:  # the marks may be older than a purge (rule 105)
                 self._bytes_until_snapshot = 0
             for id_, files in replaced.items():
                 self._commit(
@@ -655,11 +656,6 @@ class MarkedMachines(Machines):
         self.corruption = self.corruption or error
         self.system.events.withdraw_unpublished()  # the events may come from an instance that was not committed
         self.results.void()
-
-    def require_rebuild(self) -> None:
-        """Makes a repair delete the state, and set nothing aside. A verified checkpoint and the log must have all of it."""
-        self._is_rebuilding = True
-        self.require_repair(CorruptState("a purge replaces its files"))
 
     def empty_folders(self, error: CorruptState) -> None:
         """Sets the folders aside. Deletes a state that is still being rebuilt, because it cannot be the last copy."""

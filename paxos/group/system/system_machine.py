@@ -198,7 +198,7 @@ class SystemMachine(StateMachine):
                 return DONE
             case r.Forget():
                 if record.number > self.agreed.forgotten:  # a repeated record must not drop later results (rule 92)
-                    self._forget(record.number)
+                    self._forget(record.number, instance)
                 return DONE
             case r.CheckAgain():
                 self.results.want_digest()
@@ -217,9 +217,9 @@ class SystemMachine(StateMachine):
                 return self.table.change(instance, record, self.agreed.begin_kind)
         return MALFORMED
 
-    def _forget(self, number: int) -> None:
+    def _forget(self, number: int, instance: int) -> None:
         """Drops all that may quote erased data. The keys and the batches stay, so no call runs twice (rule 105)."""
-        self.agreed.forget(number)
+        self.agreed.forget(number, instance)
         self.callers.drop_all_results()
         self.events.drop_oldest(0)
         self.parts.clear()

@@ -295,6 +295,7 @@ class Purged(AnswerMessage, frozen=True):
     waits: Text  # why the sender has not purged yet; empty: it has
     steps: U64  # rises while the sender makes progress
     archive: Text  # the location of its archive; empty: it has none
+    again: bool  # it may have offered old marks in a checkpoint, so all must purge a second time
 
 
 class SpareMe(Message, frozen=True):

@@ -42,7 +42,7 @@ from libc.math cimport INFINITY
 from libc.signal cimport SIGBUS
 from libc.stdint cimport int64_t, uint32_t
 from libc.stdio cimport snprintf
-from libc.string cimport memcpy, strcspn
+from libc.string cimport memcpy, memset, strcspn
 from posix.mman cimport MAP_ANON, MAP_FIXED, MAP_PRIVATE, PROT_READ, PROT_WRITE, mmap
 from posix.signal cimport SA_ONSTACK, SA_SIGINFO, kill, sigaction, sigaction_t, siginfo_t
 from posix.unistd cimport STDERR_FILENO, _exit, getpid, write
@@ -214,6 +214,7 @@ cdef class RunningCall:
 
     cdef void leave(self, int outer_index) noexcept:
         self.end()
+        memset(_slot_of(self).name, 0, sizeof(self.prototype.name))     # it may have arguments, and no purge comes here
         _slot_of(self).is_taken = False
         self.slot_index = outer_index
         self.prototype.instance = -1

@@ -123,6 +123,12 @@ class Archiver:
         """Returns ``Uploaders.archive``. Thread-safe."""
         return self._uploaders.archive
 
+    def ask_for_checkpoint(self, id_: int, after: int) -> bool:
+        """Returns whether the archive has a checkpoint of a group after an instance. If not, its uploader sends the newest."""
+        if (is_lacking := self.backlog.of(id_).checkpoint <= after) and self._uploaders.uploads(id_):
+            self._checkpoints.demand(id_)
+        return not is_lacking
+
     def flushed(self) -> bool:
         """Returns whether a closing node may stop: its values are archived, or the wait has timed out."""
         now = self._tasks.now()

@@ -72,7 +72,7 @@ _ERRORS_OF_KEYS: Final[_Errors] = _ERRORS | {
     AnswerCode.NOT_KEPT: (
         ResultNotKept,
         "the value was executed once, but its result was too long or not plain data, was evicted for newer ones, "
-        "or is known only to other nodes",
+        "was dropped by a purge, or is known only to other nodes",
     ),
 }
 

@@ -445,7 +445,7 @@ class Versions:
             if max([self._bootstrap_format, *(each.bootstrap_format for each in self._reports.values())]) >= needed:
                 with contextlib.suppress(VersionRefused):  # a member is down, or runs an older release
                     await self._raise_format(needed, deadline)
-                    logger.warning("a new group or a shared lease has raised the format of the cluster to %d", needed)
+                    logger.warning("a new feature is in use, and has raised the format of the cluster to %d", needed)
         return agreed.format >= needed
 
     async def allow_shared_leases(self, deadline: int) -> None:

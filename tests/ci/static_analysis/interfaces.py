@@ -109,6 +109,7 @@ FOR_SQL = {
     "_paxos_share",
     # before a purge, a task of the leader overwrites the unused bytes of the database
     "_paxos_clear",
+    "_paxos_wipe",
     "paxos.group.tasks.runner.Tasks",
     "_paxos_on_all_nodes",  # programs expect this state at their own node, so `replicas` does not apply
     "paxos.syscalls",  # system calls on Linux and macOS
