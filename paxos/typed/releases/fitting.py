@@ -17,6 +17,7 @@ from paxos.typed.releases.verdict import Candidate
 from paxos.typed.tables.applied_state import AppliedState
 from paxos.typed.tables.backfills import finish_backfills
 from paxos.typed.tables.dropping import due_drops, layout_after, state_names, with_swept_attributes
+from paxos.typed.tables.index import expiries_of
 from paxos.typed.tables.loading import extended_layout
 from paxos.typed.tables.names import ROOT, decode_names
 from paxos.typed.tables.recorded_backfills import backfilled_tables, roles_in, why_unfilled
@@ -81,7 +82,7 @@ def _with_indexes(stored: StoredState, owner: type, checksum: str) -> StoredStat
     finish_backfills(state)  # a schema is recorded only when all dropped values are gone
     state = state.laid_out(extended_layout(state, owner, checksum) or state.layout())
     finish_backfills(state)
-    if not (indexes := state.index_state(checksum)).is_complete:
+    if not (indexes := state.index_state(checksum, expiries_of(owner))).is_complete:
         raise TypeError(indexes.text)
     return state
 

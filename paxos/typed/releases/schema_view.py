@@ -13,6 +13,7 @@ import msgspec
 from paxos.group.system.records import SchemasSeen
 from paxos.machine.statemachine import StateMachine
 from paxos.typed.bookkeeping import applied_state
+from paxos.typed.tables.index import expiries_of
 from paxos.typed.tables.loading import extended_layout
 from paxos.typed.tables.own_entries import OwnEntries
 from paxos.typed.tables.recorded_backfills import Role, why_unfilled
@@ -21,7 +22,7 @@ from paxos.typed.tables.recorded_backfills import Role, why_unfilled
 class SchemaView:
     """The typed ``machines`` of one group. ``checksum`` names their schema, and is empty in a tool without the code."""
 
-    __slots__ = ("_compared", "_violation", "checksum", "extended", "machines", "roles", "states")
+    __slots__ = ("_compared", "_expiries", "_violation", "checksum", "extended", "machines", "roles", "states")
 
     def __init__(self, machines: Mapping[int, StateMachine], checksum: str) -> None:
         self.machines, self.checksum = machines, checksum
@@ -30,7 +31,7 @@ class SchemaView:
         self.extended: dict[int, bytes] = {}
         #: What the schema does with each backfill, by state machine. The cluster has recorded that.
         self.roles: dict[int, dict[str, Role]] = {}
-        self._violation = ""
+        self._violation, self._expiries = "", {id_: expiries_of(type(each)) for id_, each in machines.items()}
         self._compared: list[int] = []
 
     def show(self) -> bool:
@@ -62,7 +63,7 @@ class SchemaView:
         """Returns why the stored types, an index or a backfill refuse the schema, or ""."""
         if self._violation or self.extended:
             return self._violation or self.why_unfilled()
-        indexes = [state.index_state(self.checksum) for state in self.states.values()]
+        indexes = [state.index_state(self.checksum, self._expiries[id_]) for id_, state in self.states.items()]
         return next((each.text for each in indexes if each.is_refused), "") or self.why_unfilled()
 
     def why_unfilled(self) -> str:
@@ -70,7 +71,7 @@ class SchemaView:
 
     def unfinished_index(self) -> str:
         """Describes an index of the recorded schema that is not complete. Returns "" if there is none."""
-        indexes = [state.index_state(self.checksum) for state in self.states.values()]
+        indexes = [state.index_state(self.checksum, self._expiries[id_]) for id_, state in self.states.items()]
         return next((each.text for each in indexes if not each.is_complete), "")
 
     def why_unreadable(self) -> str:

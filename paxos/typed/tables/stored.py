@@ -257,11 +257,15 @@ class StoredState(NamedTuple):
         way_out = "Correct or delete these rows with a command, while a release without this index runs"
         return IndexState(False, True, f"the index {title} cannot be built: {why}. {way_out}")
 
-    def index_state(self, checksum: str) -> IndexState:
+    def index_state(self, checksum: str, expiries: Iterable[Any] = ()) -> IndexState:
         """Returns the worst state among the indexes of a class. It reads no row."""
         if checksum not in self.classes:
             return IndexState(False, False, "the group has not recorded the schema yet")
         states = [self.state_of(name, index) for name, index in self.classes[checksum].items()]
+        for each in expiries:
+            if count := self.stored_index(self.classes[checksum][each.name]).entries.zones[0]:
+                why = f"`{each.fields[0]}` has no time zone in {count:,} rows. Use a new field, and fill it with a backfill"
+                return IndexState(False, True, f"{each.title} cannot end its rows: {why}")
         return max(states, key=lambda each: (each.is_refused, not each.is_complete), default=IndexState(True))
 
 
