@@ -4,7 +4,7 @@ A watch has a poll in flight only while its caller waits. So between two waits i
 """
 
 import math
-from typing import Any, Final, Self
+from typing import Any, Final, Self, cast
 
 from paxos.api.backend import GroupCalls, Unpicklable
 from paxos.api.waiting import Waiter, finish
@@ -106,8 +106,7 @@ class QueryWatch[R](_AnyQueryWatch[R]):
     async def __anext__(self) -> R:
         if (outcome := await self._next()) is ENDED:
             raise StopAsyncIteration
-        answer: R = self._query.method.result(outcome)
-        return answer
+        return cast("R", self._query.method.result(outcome))
 
     async def aclose(self) -> None:
         """The same as :meth:`close`, for ``contextlib.aclosing``."""
@@ -126,5 +125,4 @@ class SyncQueryWatch[R](_AnyQueryWatch[R]):
     def __next__(self) -> R:
         if (outcome := finish(self._next())) is ENDED:
             raise StopIteration
-        answer: R = self._query.method.result(outcome)
-        return answer
+        return cast("R", self._query.method.result(outcome))

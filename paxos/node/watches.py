@@ -41,10 +41,7 @@ _WAITS: Final = object()
 
 
 class NodeWatches:
-    """The watches of all groups of a node. Only ``poll`` is for any thread.
-
-    Due ones run as a token bucket allows. The state machines share that time by fair queueing, as in the run queue.
-    """
+    """The watches of all groups of a node. They share a token bucket by fair queueing. Only ``poll`` is for any thread."""
 
     def __init__(self, tasks: Tasks, run_queue: RunQueue, meter: Meter) -> None:
         self._tasks, self._run_queue, self._meter = tasks, run_queue, meter

@@ -16,8 +16,7 @@ from paxos.machine.calls import context_in
 from paxos.machine.inspection import signature_of
 from paxos.typed._calls import as_query
 
-#: The text about a hook that has failed begins like this.
-HOOK: Final = "the hook "
+HOOK: Final = "the hook "  # the text about its failure begins like this
 _failures: Final = Counter[str]()
 
 

@@ -7,10 +7,6 @@ from paxos.typed.tables._rows import Rows
 from paxos.typed.tables.index import IndexSpec
 
 def row_key(entry: bytes, value: bytes) -> bytes: ...
-def is_too_far(deadline: object) -> bool:
-    """Whether a deadline is a finite number that would never come, such as a date in milliseconds."""
-
-def too_far_error(row: str, field: str, deadline: object) -> ValueError: ...
 
 @disjoint_base
 class TrackedRows:

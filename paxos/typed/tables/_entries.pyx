@@ -29,14 +29,6 @@ cpdef bytes row_key(bytes entry, bytes value):
     return entry[max(len(entry) - size, 0):]
 
 
-def is_too_far(deadline):
-    return isinstance(deadline, (int, float)) and NEVER_SECONDS <= deadline < math.inf
-
-
-def too_far_error(row, field, deadline):
-    return ValueError(f"{row}.{field} is {deadline!r:.40}, after the year 2255. Give seconds, not milliseconds, or None for never")
-
-
 cdef class TrackedRows:
     """See the stub _entries.pyi."""
 
@@ -108,7 +100,8 @@ cdef class Entries(TrackedRows):
             self.remove(key, old_head)
             self.count_zones(old, -1)
         if new_head is not None:
-            if self.keys_at(new_head) if self.is_unique else self.spec.expires and is_too_far(new[0]):
+            is_far = not self.moments and self.spec.expires and NEVER_SECONDS <= (new[0] or 0) < math.inf
+            if is_far or (self.is_unique and self.keys_at(new_head)):
                 self.suspects.add(new_head)
             self.swap(new_head + key, int_bytes(len(key)))
             self.count_zones(new, 1)
@@ -150,7 +143,8 @@ cdef class Entries(TrackedRows):
                                 "only some of them. Give a zone to all, or to none")
         for head in sorted(self.suspects) if self.suspects else ():
             if (keys := self.keys_at(head)) and self.spec.expires:
-                raise too_far_error(location(keys[0]), self.fields[0], decode_key(self.key_type, head)[0])
+                raise ValueError(f"{location(keys[0])}.{self.fields[0]} is {decode_key(self.key_type, head)[0]!r:.40}, after the "
+                                 "year 2255. Give seconds and not milliseconds, or None for never")
             if len(keys) > 1:
                 values = decode_key(self.key_type, head)
                 shown = " and ".join([f"{name}={value!r:.100}" for name, value in zip(self.fields, values)])

@@ -4,11 +4,11 @@ import copy
 import math
 from collections.abc import Iterator
 from datetime import datetime
-from itertools import takewhile
+from itertools import pairwise, takewhile
 from typing import Any, NamedTuple
 
 from paxos.group.system.timers import FIRST_DATE_SECONDS, NEVER_SECONDS, steady_time
-from paxos.typed.tables._entries import is_too_far, row_key, too_far_error
+from paxos.typed.tables._entries import row_key
 from paxos.typed.tables._keys import decode_key, encode_key, has_datetimes
 from paxos.typed.tables._rows import Rows
 from paxos.typed.tables._transaction import RowStore, store_of
@@ -21,9 +21,9 @@ class ExpiringRows(NamedTuple):
     spec: IndexSpec
     machine: Any
     store: RowStore
+    tried: Rows  # while rows share a pause: the entries that have had their turn, or that lie behind it
     low: bytes
     high: bytes | None
-    tried: Rows  # while rows share a pause: the entries that have had their turn, or that lie behind it
 
     @property
     def entries(self) -> Rows:
@@ -53,7 +53,8 @@ class ExpiringRows(NamedTuple):
         (at,) = decode_key(self.spec.key_type, entry)
         if isinstance(at, datetime):
             return steady_time(self.machine, at.timestamp(), is_date=True) if at.tzinfo else -math.inf
-        return -math.inf if is_too_far(at) else steady_time(self.machine, at, is_date=at >= FIRST_DATE_SECONDS)
+        is_date = at >= FIRST_DATE_SECONDS
+        return -math.inf if NEVER_SECONDS <= at < math.inf else steady_time(self.machine, at, is_date=is_date)
 
     def key_at(self, entry: bytes) -> bytes:
         """Returns the encoded key of the row of an entry."""
@@ -64,10 +65,9 @@ class ExpiringRows(NamedTuple):
         spec, encoded = self.spec, self.key_at(entry)
         table, key = getattr(self.machine, spec.table), self.store.decoded_key(self.store.key_type, encoded)
         (at,) = deadline = spec.values_in(row := table[key])
-        if isinstance(at, datetime) and at.utcoffset() is None:
-            raise TypeError(f"{self.store.location(encoded)}.{spec.fields[0]} has no time zone. Give it one")
-        if is_too_far(at):
-            raise too_far_error(self.store.location(encoded), spec.fields[0], at)
+        if self._time_of(entry) == -math.inf != at:
+            wanted = "a time zone" if isinstance(at, datetime) else "seconds and not milliseconds"
+            raise ValueError(f"{self.store.location(encoded)}.{spec.fields[0]} is {at!s:.40}. Give {wanted}")
         if spec.then is None:
             del table[key]
             return
@@ -83,11 +83,11 @@ def expiring_rows_of(machine: Any) -> Iterator[ExpiringRows]:
     """Yields one object for each ``Expiry`` of datetimes, and three for one of numbers: steady times, dates, and the rest."""
     for expiry in expiries_of(type(machine)):
         store = store_of(getattr(machine, expiry.table))
-        tried = store.entries(spec := store.specs[expiry.name]).rows.copy
+        rows = store.entries(spec := store.specs[expiry.name]).rows
         low = b"\1" if isinstance(spec.key_type[0], list) else b""  # an entry for None begins with a zero
-        for end in () if has_datetimes(spec.key_type) else (FIRST_DATE_SECONDS, NEVER_SECONDS):
-            yield ExpiringRows(spec, machine, store, low, low := encode_key(spec.key_type, (int(end),)), tried())
-        yield ExpiringRows(spec, machine, store, low, None, tried())
+        ends = () if has_datetimes(spec.key_type) else (int(FIRST_DATE_SECONDS), int(NEVER_SECONDS))
+        for span in pairwise([low, *(encode_key(spec.key_type, (end,)) for end in ends), None]):
+            yield ExpiringRows(spec, machine, store, rows.copy(), span[0] or b"", span[1])
 
 
 def _with_none(row: Any, field: str) -> object:

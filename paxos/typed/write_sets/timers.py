@@ -224,7 +224,7 @@ class Timers:
 
     def _kept(self, name: str) -> str | None:
         """Returns the name of a pause, or None if its subject is gone. No name keeps the key of a deleted row (rule 105)."""
-        for rows in (each for each in self._expiring if _belongs(name, each)):
+        for rows in filter(partial(_belongs, name), self._expiring):
             if rows.key_at(entry := _entry_in(name)):
                 return name
             if _is_shared(name) and (found := rows.entries.before(entry)) and rows.covers(found[0]):
