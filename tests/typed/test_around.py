@@ -459,6 +459,14 @@ def test_the_hooks_of_all_bases_nest_and_a_subclass_replaces_one() -> None:
     assert (steps, SEEN) == (["first in", "second in", "second out", "first out"], [])
 
 
+def test_the_direct_subclass_of_a_hook_replaces_it_too() -> None:
+    class Trusting(Careless):
+        audit = Recording.record
+
+    assert not play(lambda sim: sim.execute(Trusting.add(1)), Trusting)
+    assert [("Trusting.add", {}, None)] == SEEN
+
+
 def test_a_wrong_hook_is_refused_at_its_definition() -> None:
     async def waits(self: object, name: str, context: dict[str, str]) -> None: ...
 

@@ -181,7 +181,6 @@ class Timers:
             try:
                 self._begin(name, type(self._state.machine))
                 self._state.wake(rows.spec.name, partial(rows.end, entry))
-                self.pauses.pop(name, None)
             except BaseException as error:
                 self._set_aside(rows, name, error)
             self._next_page = max(self._next_page, self._context.steady + 2e-9 * (taken := self._now() - begun))

@@ -53,6 +53,11 @@ class PlainShop(paxos.Replicated):
         self.logins[key] = Login(until if has_zone else until.replace(tzinfo=None))
 
     @paxos.command
+    def add_zones(self) -> None:
+        for login in self.logins.values():
+            login.until = login.until and login.until.replace(tzinfo=UTC)
+
+    @paxos.command
     def repair(self) -> None:
         self.is_broken = False
 
@@ -337,6 +342,29 @@ def test_a_shared_pause_forgets_the_key_of_a_deleted_row() -> None:
     assert play(main)
 
 
+def test_a_few_bad_rows_keep_pauses_of_their_own_on_either_clock() -> None:
+    async def main(sim: SimCluster) -> None:
+        await sim.node(1).execute_many([Shop.hold([1, 2], 1, "raises"), Shop.hold([3, 4], 1, "raises", by_date=True)])
+        await sim.sleep(10)
+        await sim.execute(Shop.hold([2, 4], 1000))
+        assert "up to" not in problems(sim)
+        assert [Shop.runs.count(key) for key in range(1, 5)] == [4] * 4
+
+    assert play(main)
+
+
+def test_a_shared_pause_holds_back_no_row_of_another_clock() -> None:
+    async def main(sim: SimCluster) -> None:
+        await sim.execute(Shop.hold([*range(50)], 1, "raises", by_date=True))
+        await sim.node(1).execute_many([Shop.hold([100], 5), Shop.log_in(101, 5)])
+        await sim.sleep(3)
+        await sim.execute(Shop.hold([49], 1000, by_date=True))
+        assert await waiting_after(sim, 3) == [*range(50)]
+        assert "all rows up to Shop.holds[48]" in problems(sim)
+
+    assert play(main)
+
+
 def test_a_stored_deadline_in_milliseconds_is_reported() -> None:
     async def main(sim: SimCluster) -> None:
         for key, seconds in enumerate([1.8e12, 8e9, math.inf]):
@@ -367,11 +395,10 @@ def test_calls_run_between_the_pages_of_a_backlog() -> None:
 
 def test_rows_of_a_release_without_the_expiry_end_and_stay_with_it() -> None:
     async def main(sim: SimCluster) -> None:
-        await sim.node(1).execute_many([PlainShop.hold([*range(50)], 1), PlainShop.log_in(100, 9999, has_zone=False)])
+        await sim.node(1).execute_many([PlainShop.hold([*range(50)], 1), PlainShop.log_in(100, 9999)])
         assert len(await waiting_after(sim, 5)) == 51
         await sim.deploy(1, Shop)
         assert await waiting_after(sim, 5) == [100]
-        assert "Shop.logins[100]" in problems(sim)
         await sim.execute(Shop.hold([1], 30))
         await sim.deploy(1, PlainShop)
         assert await waiting_after(sim, 60) == [1, 100]
@@ -380,7 +407,20 @@ def test_rows_of_a_release_without_the_expiry_end_and_stay_with_it() -> None:
         await sim.deploy(1, Shop)
         assert await waiting_after(sim, 5) == [100]
 
-    assert all("Shop.logins[100]" in text for text in play(main, PlainShop))
+    assert not play(main, PlainShop)
+
+
+def test_a_release_is_refused_while_its_deadlines_have_no_zone() -> None:
+    async def main(sim: SimCluster) -> None:
+        await sim.execute(PlainShop.log_in(1, 9999, has_zone=False))
+        with pytest.raises(paxos.SchemaDiffers, match="no time zone in 1 rows"):
+            await (await sim.deploy(1, Shop)).wait_ready(30)
+        await sim.deploy(1, PlainShop)
+        await sim.execute(PlainShop.log_in(2, 9999, has_zone=False))
+        await sim.execute(PlainShop.add_zones())
+        await (await sim.deploy(1, Shop)).wait_ready(30)
+
+    assert not play(main, PlainShop)
 
 
 def test_a_corrected_row_ends_in_an_idle_group() -> None:
