@@ -271,9 +271,7 @@ def _violation(machine: StateMachine, value: bytes, other: bytes) -> str | None:
     except InvalidValue as error:
         return str(error)
     if (old := name_in(value)) != (new := name_in(other)):
-        return (
-            f"it has returned the command {new}, but the caller waits for a result of {old}. Change only the arguments"
-        )
+        return f"it has returned the command {new}, but the caller waits for a result of {old}. Change only arguments"
     return None
 
 

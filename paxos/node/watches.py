@@ -47,8 +47,8 @@ class NodeWatches:
         self._tasks, self._run_queue, self._meter = tasks, run_queue, meter
         self.by_machine: dict[tuple[GroupRuntime, int], _MachineWatches] = {}
         self._due: list[tuple[int, int, _Watch]] = []  # a heap of (used ns of its owner, arrival, watch)
-        self._floor_ns = self._arrivals = 0
-        self._credit_ns, self._counted_at, self._busy_ns, self._is_scheduled = 0.0, 0, 0, False
+        self._floor_ns = self._arrivals = self._counted_at = self._busy_ns = 0
+        self._credit_ns, self._is_scheduled = 0.0, False
 
     def poll(
         self, group: GroupRuntime, done: Completion, machine: int, query: bytes, known: bytes, timeout: float,
@@ -129,8 +129,8 @@ class _Watch:
         self.is_due, read = False, self.owner.group.reads.submit
         try:
             read(self, (self.query,), True, self.owner.id, "stale", None, WATCH_HOLD_SECONDS, reader=self._read)
-        except PaxosError as error:
-            self.set_exception(error)
+        except PaxosError:
+            self.end()
 
     def _read(self) -> object:
         return self.owner.is_valid() and self.refresh()

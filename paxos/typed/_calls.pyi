@@ -108,7 +108,7 @@ class Answerer:
 
     is_at_caller: bool
     """Whether the queries run in a client. There, the exception of a signal handler is no outcome of a query."""
-    failed: Callable[[str, BaseException], object] | None
+    hook_failed: Callable[[str, BaseException], object] | None
     """At a node, it gets each exception of a hook."""
 
     def __init__(

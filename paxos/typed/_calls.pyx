@@ -416,7 +416,7 @@ cdef class Answerer:
     cdef TableTransaction transaction
     cdef object results, encode, check, refused, observe
     cdef public bint is_at_caller
-    cdef public object failed
+    cdef public object hook_failed
 
     def __init__(self, Decoder calls not None, results, check, refused, TableTransaction transaction not None, observe):
         self.transaction, self.observe = transaction, observe
@@ -458,7 +458,7 @@ cdef class Answerer:
         cdef int64_t begun = 0 if timer is None else timer.now(timer.context)
         hooks = failure = None
         if self.observe is not None and not (self.transaction.thread or self.transaction.queries):
-            hooks = self.observe(self.transaction, machine, plan.label, call, self.failed)
+            hooks = self.observe(self.transaction, machine, plan.label, call, self.hook_failed)
         self.transaction.begin_query(machine)
         answering[number] = plan.method
         cdef CallLimit limit = None if self.transaction.thread else self.transaction.limit

@@ -87,10 +87,11 @@ def limit_calls(root: StateMachine, clock: CallClock) -> None:
         bookkeeping_of(root).transaction.limit.enforce(clock, seconds)
 
 
-def use_contexts(root: StateMachine, contexts: CallContexts) -> None:
+def use_contexts(root: StateMachine, contexts: CallContexts, hook_failed: Any) -> None:
     """Lets the calls of a typed state machine run in the contexts of its node. Does nothing for a state machine of bytes."""
     if root.commands_of is not None:
-        bookkeeping_of(root).transaction.contexts = contexts
+        books = bookkeeping_of(root)
+        books.transaction.contexts, books.answerer.hook_failed = contexts, hook_failed
 
 
 def join_node(root: StateMachine) -> None:

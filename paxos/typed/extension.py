@@ -43,5 +43,5 @@ def new_leader_work(
         attach(machine, queries)
         pins_of(machine).watch_with(host.tasks)
         limit_calls(machine, call_clock)
-        use_contexts(machine, CallContexts(decimal_context, host.node_id))
+        use_contexts(machine, CallContexts(decimal_context, host.node_id), maker.report)
     return maker

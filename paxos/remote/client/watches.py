@@ -26,10 +26,9 @@ class RemotePoll:
     def send(self, link: ClientLink, _: Completion) -> None:
         self._link, self._name = link, b"%d:%b" % (next(link.channel_ids), self._known)
         words, forms = (*self._target, "watch", "", self._name, self._query.data), [self._query.method.result]
-        self._call = Call(
-            self, self._group, "READ", self._timeout, words, Kind.WATCH, forms=forms, hold=WATCH_HOLD_SECONDS
-        )
-        link.begin(self._call)
+        call = Call(self, self._group, "READ", self._timeout, words, Kind.WATCH, forms=forms, hold=WATCH_HOLD_SECONDS)
+        self._call = call
+        link.begin(call)
 
     def withdraw(self, link: ClientLink, _: Completion) -> None:
         if self._call is not None and (on := self._call.session) is not None:

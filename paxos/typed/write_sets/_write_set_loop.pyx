@@ -215,4 +215,4 @@ cdef class WriteSetLoop(QueuedWork):
             self._branch = None
             self._report_differing_rows(instance)
         for what, error in own.failures.items():
-            self._report(what, error, instance)
+            self.report(what, error, instance)

@@ -159,10 +159,8 @@ class Timers:
         backfill, start, self._phase = backfills_of(type(machine))[name], state.position(name)[1], TIMER
         try:
             self._begin(_BACKFILL + name, type(machine))
-            # To store the rows takes about as long as to read and change them.
-            self._state.wake(
-                name, lambda: backfill.fill(machine, start, keys, lambda: self._now() - begun < PAGE_NS / 2)
-            )
+            until = begun + PAGE_NS / 2  # to store the rows takes about as long as to read and change them
+            self._state.wake(name, lambda: backfill.fill(machine, start, keys, lambda: self._now() < until))
         except BaseException as error:
             row = f" in the page up to {store_of(getattr(machine, backfill.table)).location(keys[-1])}" if keys else ""
             self._pause(_BACKFILL + name, f"the backfill {name}", error, row)
@@ -219,14 +217,15 @@ class Timers:
                 self.pauses[_name_of(rows, entry, _UP_TO)] = self.pauses.pop(shared) if shared else pause
 
     def _shared_pause(self, rows: ExpiringRows) -> str | None:
-        return next((name for name in self.pauses if _is_shared(name) and _belongs(name, rows)), None)
+        own = filter(partial(_belongs, rows=rows), self.pauses)
+        return next((name for name in own if name.split(" ", 2)[2].startswith(_UP_TO)), None)
 
     def _kept(self, name: str) -> str | None:
         """Returns the name of a pause, or None if its subject is gone. No name keeps the key of a deleted row (rule 105)."""
         for rows in filter(partial(_belongs, name), self._expiring):
             if rows.key_at(entry := _entry_in(name)):
                 return name
-            if _is_shared(name) and (found := rows.entries.before(entry)) and rows.covers(found[0]):
+            if name == self._shared_pause(rows) and (found := rows.entries.before(entry)) and rows.covers(found[0]):
                 return _name_of(rows, found[0], _UP_TO)
         is_there = name[1:] in self._backfills() if name.startswith(_BACKFILL) else name in self._timers
         return name if is_there else None
@@ -238,10 +237,6 @@ def _name_of(rows: ExpiringRows, entry: bytes, up_to: str = "") -> str:
 
 def _entry_in(name: str | None) -> bytes:
     return bytes.fromhex(name.split(" ")[1]) if name else b""
-
-
-def _is_shared(name: str) -> bool:
-    return name.split(" ", 2)[-1].startswith(_UP_TO)
 
 
 def _belongs(name: str, rows: ExpiringRows) -> bool:

@@ -38,7 +38,6 @@ from paxos.native.engine.engine_events import GivenRequest
 from paxos.node.cluster.extension import GroupHost
 from paxos.typed._call_context import IN_CALL
 from paxos.typed.around import HOOK
-from paxos.typed.bookkeeping import bookkeeping_of
 from paxos.typed.releases.eligibility import Eligibility
 from paxos.typed.tables.tracking import pack_facts
 from paxos.typed.write_sets._branch import Branch
@@ -108,9 +107,6 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
         self._sorted_at = 0
         self._rests: tuple[bytes, ...] = ()
         self._alarmed: dict[str, int] = {}
-        for machine in host.agreed.machines.values():
-            if machine.commands_of is not None:
-                bookkeeping_of(machine).answerer.failed = self._report
         write_sets.watchers.append(self._note_applied)
         host.state.watch(lambda _: self.check_time(defers_reads=True))  # the group may have returned to this node
         applier.give_requests_to(self.inbox, self.ask_for_turn)
@@ -385,7 +381,7 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
         self.drop_branch()
         if ends_process(error):
             raise error
-        self._report(f"the leader could not make a write set, because of {type(error).__name__}", error)
+        self.report(f"the leader could not make a write set, because of {type(error).__name__}", error)
 
     def _report_differing_rows(self, instance: int) -> None:
         self._alarms.sound(
@@ -395,7 +391,7 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
             instance, instance=instance,
         )  # fmt: skip
 
-    def _report(self, what: str, error: BaseException, instance: int | None = None) -> None:
+    def report(self, what: str, error: BaseException, instance: int | None = None) -> None:
         now, subject = self._engine.now(), what.partition("[")[0]  # without the key of a row
         if now - self._alarmed.get(subject, now - QUIET_NS) < QUIET_NS:
             return
