@@ -359,33 +359,65 @@ def test_an_edit_restarts_it_only_if_the_method_may_use_that_table(code: Any, ru
     assert not play(code, story)
 
 
-def totalling(release: int) -> Any:
-    """Release 1 adds two tables, and release 3 drops its declaration and one of them."""
+@functools.cache
+def lettered(tables: str, declares: str = "", command: str = "nothing") -> Any:
+    """Returns a release with a table for each letter. "a" is the table of the backfill, which notes its runs in "r"."""
 
-    class Counting(paxos.Replicated):
-        numbers: paxos.Table[int, int]
-        if release >= 1:
-            totals: paxos.Table[int, int]
-        if release in (1, 2):
-            counted: paxos.Table[int, bool]
-        if release == 1:
-            count = paxos.backfill("numbers")(lambda self, key, number: None)
-        elif release == 2:
-            count = paxos.filled()
+    def fill(self: Any, key: int, row: int) -> None:
+        self.r[len(self.r)] = key
 
-        @paxos.command
-        def nothing(self) -> None: ...
+    body = {"__annotations__": dict.fromkeys(f"ar{tables}", paxos.Table[int, int])}
+    body |= {"method": {"fill": paxos.backfill("a")(fill)}, "filled": {"fill": paxos.filled()}, "": {}}[declares]
 
-    return paxos.retired("counted")(Counting) if release == 3 else Counting
+    def put(self: Any) -> None:
+        self.a[0] = 0
+
+    put.__name__ = command
+    release = type("Lettered", (paxos.Replicated,), body | {command: paxos.command(put)})
+    retired = {*"oxy"} - {*tables} if (tables, command) != ("o", "nothing") else ()
+    return paxos.retired(*retired)(release) if retired else release
 
 
-def test_to_remove_one_of_its_new_names_is_no_revert() -> None:
+BEFORE, WITH_METHOD, WITH_FILLED = ("o",), ("oxy", "method"), ("oxy", "filled")
+
+
+@pytest.mark.parametrize(
+    ("later", "is_refused", "runs"),
+    [
+        ([("ox",)], False, 2),
+        ([("xy",), ("xy", "", "other")], False, 1),
+        ([("oxy",), ("xy",)], False, 2),
+        ([("xy",), ("",), ("", "", "other")], True, 2),
+        ([("oxy", "filled", "other"), ("o", "", "other")], True, 2),
+    ],
+    ids=["one new name", "an old name", "an old name, later", "all new names, later", "all new names"],
+)
+def test_the_removed_names_decide_what_heirs_leave(later: list[tuple[str, ...]], is_refused: bool, runs: int) -> None:
     async def story(cluster: SimCluster) -> None:
-        for release in 0, 1, 2, 3, 2:
-            await roll_out(cluster, totalling(release))
+        await cluster.execute(lettered(*BEFORE).nothing())
+        for release in WITH_METHOD, WITH_FILLED, *later:
+            await roll_out(cluster, lettered(*release))
             await cluster.sleep(2)
+        assert ("has not run" in str((await rehearsed(cluster, lettered(*WITH_FILLED))).problem)) == is_refused
+        assert (await rehearsed(cluster, lettered(*WITH_METHOD))).warnings.count(
+            "the backfill fill will run over 1 rows"
+        ) == runs - 1
+        await roll_out(cluster, lettered(*WITH_METHOD))
+        await cluster.sleep(2)
+        assert await cluster.node(1).tables(lettered(*WITH_METHOD)).count("r") == runs
 
-    assert not play(totalling(0), story)
+    assert {each.cause for each in play(lettered(*BEFORE), story)} <= {"schema-refused"}
+
+
+def test_a_new_release_with_the_old_name_gets_a_warning() -> None:
+    async def story(cluster: SimCluster) -> None:
+        for release in WITH_METHOD, WITH_FILLED:
+            assert not any("rename it" in each for each in (await rehearsed(cluster, lettered(*release))).warnings)
+            await roll_out(cluster, lettered(*release))
+            await cluster.sleep(2)
+        assert "rename it" in (await rehearsed(cluster, lettered(*WITH_METHOD, "other"))).warnings[0]
+
+    play(lettered(*BEFORE), story)
 
 
 def test_a_returned_row_is_a_mistake() -> None:
@@ -472,6 +504,13 @@ def test_a_unit_test_calls_the_method() -> None:
         machine.invert(0, 0)
     assert dict(machine.inverses) == {4: 0.25}
     Relying().put([1])
+
+
+def test_a_method_may_call_itself_through_its_closure() -> None:
+    def depth(self: object, left: int) -> int:
+        return left and 1 + depth(self, left - 1)
+
+    assert type("Recursive", (Numbers,), {"depth": depth})().depth(3) == 3
 
 
 def test_wrong_declarations_are_refused() -> None:
