@@ -47,7 +47,7 @@ from paxos.typed.releases.row_scan import PAGE_PAUSE_SECONDS, RowScan
 from paxos.typed.releases.verdict import Candidate, SchemaVerdict
 from paxos.typed.tables.dropping import due_drops, layout_after, tables_to_sweep
 from paxos.typed.tables.old_callers import old_caller
-from paxos.typed.tables.recorded_backfills import kept_records, roles_in
+from paxos.typed.tables.recorded_backfills import kept_records
 from paxos.typed.tentative import Tentative
 from paxos.typed.write_sets._write_set_applier import WriteSetApplier
 
@@ -137,11 +137,7 @@ class Eligibility:
             for each in recorded.schemas.values():
                 bookkeeping_of(machine).old_callers.update(old_caller(type(machine), id_, each.description))
         if (own := recorded.schemas.get(self._view.checksum)) is not None:
-            self._view.roles = roles_in(own.description)
-            if self._host.agreed.has_begun and self._view.why_unfilled():
-                self._write_sets.reads_wait, self.may_run = True, False
-                for state in self._view.states.values():
-                    state.show_in(None)  # so the next write set checks again
+            self._write_sets.take_description(own.description)
         self._cluster_refusal = "" if refusal is None else str(refusal)
         self._schedule_review()
 

@@ -16,7 +16,7 @@ from paxos.typed.bookkeeping import applied_state
 from paxos.typed.tables.index import expiries_of
 from paxos.typed.tables.loading import extended_layout
 from paxos.typed.tables.own_entries import OwnEntries
-from paxos.typed.tables.recorded_backfills import Role, why_unfilled
+from paxos.typed.tables.recorded_backfills import Role, roles_in, why_unfilled
 
 
 class SchemaView:
@@ -45,6 +45,14 @@ class SchemaView:
             if not state.is_shown:
                 state.show_in(self.machines[id_])
         return True
+
+    def hide_if_unfilled(self, description: str) -> bool:
+        """Takes the recorded description of the schema. Returns whether it relies on an incomplete backfill."""
+        self.roles = roles_in(description)
+        if why := self.why_unfilled():
+            for state in self.states.values():
+                state.show_in(None)  # so the next write set checks again
+        return bool(why)
 
     def _compare(self) -> None:
         """Compares the schema with the layouts. That is too slow for each write set, so it happens once for each layout."""

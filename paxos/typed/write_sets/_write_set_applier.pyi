@@ -28,6 +28,7 @@ class WriteSetApplier(CallAccounting):
     reads_wait: bool
 
     def __init__(self, machines: Mapping[int, StateMachine], system: SystemMachine, checksum: str) -> None: ...
+    def take_description(self, description: str) -> None: ...
     @property
     def calls(self) -> int:
         """The number of calls in the valid write sets of the last instance."""

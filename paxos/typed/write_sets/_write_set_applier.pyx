@@ -49,6 +49,9 @@ cdef class WriteSetApplier(CallAccounting):
         self.reads_wait, self.watchers = True, []
         self._emit = {id_: partial(system.events.add, id_) for id_ in machines}
 
+    def take_description(self, description):
+        self.reads_wait = self.view.hide_if_unfilled(description) or self.reads_wait
+
     def begin_restore(self):
         self.reads_wait = True
 
