@@ -277,7 +277,8 @@ def test_a_database_keeps_its_rows_and_loses_all_others(tmp_path: Path, auto_vac
             db.executescript(f"""
                 pragma auto_vacuum={auto_vacuum}; pragma secure_delete=off; begin;
                 create table plain (text); create index by on plain (text);
-                create table keyed (text primary key) without rowid;
+                create table dropped (text default '{secret("schema")}');
+                create table keyed (text primary key) without rowid; drop table dropped;
             """)
             for number, table in itertools.product(range(600), tables):
                 text = dice.choice([secret("row"), "live"]) * dice.choice([1, 9, 60, 250, 1030, 2100]) + str(number)

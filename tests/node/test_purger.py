@@ -9,6 +9,7 @@ import paxos
 from disk_machines import Tidy
 from erased import secret, secrets_among
 from paxos.native.engine import formats
+from paxos.node.purger import GROUPS_AT_ONCE
 from paxos.testing import SimCluster
 from simulation.purges import Cellar, Vault, secrets_at
 from simulation.runner import Outcome, Plan, run
@@ -68,6 +69,7 @@ def test_a_purge_waits_for_the_archive() -> None:
         archive_fails(sim)
         assert await node.admin.purge() == ["simulated"]
         assert (all_secrets(sim), secrets_among(sim.cluster.archived.values())) == (set(), {"1", "2"})
+        assert any("/checkpoints/" in name for name in sim.cluster.archived)
 
     with cluster(archive="/archive") as sim:
         sim.run(main())
@@ -167,6 +169,22 @@ def test_a_purge_beside_a_replacement_reaches_the_new_member(delay: float) -> No
         assert (await sim.node(4).read(Vault.numbers()), await groups[1].read(b"")) == ([1], [len(secret("value"))])
 
     with WithSpare(Vault, kinds={"sink": Sink}, nodes=4, seed=1) as sim:
+        sim.run(main())
+
+
+def test_the_timeout_limits_each_step_and_not_the_whole_purge() -> None:
+    class Slow(Vault):
+        async def _paxos_clear(self, tasks: Any, propose: Any) -> None:
+            await tasks.sleep(2)
+
+    async def main() -> None:
+        for number in range(3 * GROUPS_AT_ONCE):
+            await sim.node(1).create_group(f"g{number}", kind="slow")
+        begun = sim.now
+        await sim.node(1).admin.purge(timeout=4)
+        assert 6 < sim.now - begun < 12  # three rounds of groups, and no second purge
+
+    with SimCluster(Vault, kinds={"slow": Slow}, nodes=1, seed=1) as sim:
         sim.run(main())
 
 
