@@ -409,6 +409,25 @@ def test_the_removed_names_decide_what_heirs_leave(later: list[tuple[str, ...]],
     assert {each.cause for each in play(lettered(*BEFORE), story)} <= {"schema-refused"}
 
 
+def test_a_release_that_differs_only_in_a_default_has_the_same_role() -> None:
+    def variant(default: int) -> Any:
+        class Variant(Numbers):
+            invert = paxos.filled()
+
+            @paxos.command
+            def echo(self, number: int = default) -> int:
+                return number
+
+        return Variant
+
+    async def story(cluster: SimCluster) -> None:
+        for default in 1, 2, 1:
+            await roll_out(cluster, code := variant(default))
+            assert await cluster.execute(code.echo(7)) == 7
+
+    assert not play(Failing, story)
+
+
 def test_a_new_release_with_the_old_name_gets_a_warning() -> None:
     async def story(cluster: SimCluster) -> None:
         for release in WITH_METHOD, WITH_FILLED:
