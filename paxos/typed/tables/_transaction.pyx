@@ -267,8 +267,8 @@ def _can_watch(cls, tuple names):
     """Whether the objects of a class keep these attributes in a dict, or are frozen. Python reports no change of a slot."""
     if issubclass(cls, dict):
         return cls is dict
-    if not cls.__dictoffset__:
-        return is_value(cls)
+    if not cls.__dictoffset__:      # a frozen dataclass lets a plain subclass assign its own slots
+        return is_value(cls) and {*names} <= {*getattr(cls, "__dataclass_fields__", names)}
     return not any([hasattr(type(getattr_static(cls, name, None)), "__get__") for name in names])
 
 

@@ -36,6 +36,19 @@ class FrozenSlotted:
     code: int
 
 
+@dataclass(frozen=True, slots=True)
+class FrozenBase:
+    pass
+
+
+class OwnSlot(FrozenBase):
+    __slots__ = ("code",)
+    code: int
+
+    def __init__(self, code: int) -> None:
+        self.code = code
+
+
 @dataclass
 class SlottedWithDict(Slotted):
     note: str = ""
@@ -107,7 +120,7 @@ def assign_while_an_exception_passes(row: Any, code: int) -> None:
 @pytest.mark.parametrize(
     ("cls", "change"),
     [
-        *((cls, assign) for cls in (Plain, Slotted, SlottedWithDict, Struct, Model, Validating)),
+        *((cls, assign) for cls in (Plain, Slotted, OwnSlot, SlottedWithDict, Struct, Model, Validating)),
         *((cls, assign_and_keep_the_dict) for cls in (Plain, Model, Validating, ValidatingDataclass)),
         *((cls, replace_and_keep_the_dict) for cls in (Plain, Model)),
         (Model, initialize_and_keep_the_dict),
