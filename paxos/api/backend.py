@@ -7,8 +7,8 @@ are in seconds.
 """
 
 import io
-import threading
 from collections.abc import Callable, Iterable, Sequence
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, Protocol
 
 from paxos.group.events.feed import Feed
@@ -16,6 +16,7 @@ from paxos.group.members.member_table import Members
 from paxos.group.tasks._pending import BLOCK
 from paxos.group.tasks.completion import Completion, Then
 from paxos.group.tasks.subscriptions import NextChange
+from paxos.logger import logger
 from paxos.machine._calls import EncodedCall, Query
 from paxos.machine.calls import Command, encoded_context, with_context
 from paxos.status import Leader
@@ -123,12 +124,21 @@ class _Attaching:
 
     def __init__(self, calls: Any, context: Callable[[], dict[str, str]]) -> None:
         self._calls, self.context = calls, context
-        self.execute = lambda done, value, *rest: calls.execute(done, *_attached([value], context), *rest)
-        self.propose = lambda done, value, *rest: calls.propose(done, *_attached([value], context), *rest)
-        self.execute_many = lambda done, values, *rest: calls.execute_many(done, _attached(values, context), *rest)
-        self.propose_many = lambda done, values, *rest: calls.propose_many(done, _attached(values, context), *rest)
-        self.read = lambda done, queries, *rest: calls.read(done, _attached(queries, context), *rest)
+        self.execute = lambda done, value, *rest: calls.execute(done, *self._attached([value]), *rest)
+        self.propose = lambda done, value, *rest: calls.propose(done, *self._attached([value]), *rest)
+        self.execute_many = lambda done, values, *rest: calls.execute_many(done, self._attached(values), *rest)
+        self.propose_many = lambda done, values, *rest: calls.propose_many(done, self._attached(values), *rest)
+        self.read = lambda done, queries, *rest: calls.read(done, self._attached(queries), *rest)
         self.named = lambda name: _Attaching(calls.named(name), context)
+
+    def _attached(self, values: Iterable[object]) -> list[object]:
+        try:
+            context = self.context()
+        except Exception as error:  # for example, no request runs where a lock is renewed in the background
+            context = None
+            _report(type(error), str(error)[:200])
+        tail = encoded_context(context)
+        return [type(x)(x.method, with_context(x.data, tail)) if isinstance(x, EncodedCall) else x for x in values]
 
     def create_group(self, done: Completion, *rest: object) -> None:
         self._calls.create_group(Then(done, lambda calls: _Attaching(calls, self.context)), *rest)
@@ -137,14 +147,9 @@ class _Attaching:
         return getattr(self._calls, name)
 
 
-def _attached(values: Iterable[object], context: Callable[[], dict[str, str]]) -> list[object]:
-    try:
-        tail = encoded_context(context())
-    except Exception:
-        if threading.current_thread().name != "paxos-recipes":
-            raise
-        tail = b""  # no request runs in the background of a recipe, but a lock must still be renewed
-    return [type(x)(x.method, with_context(x.data, tail)) if isinstance(x, EncodedCall) else x for x in values]
+@lru_cache  # so each failure is logged once
+def _report(cls: type, text: str) -> None:
+    logger.warning("the function in context= has raised %s: %s. Such calls go on without a context", cls.__name__, text)
 
 
 class Unpicklable:

@@ -360,7 +360,7 @@ class Group(Unpicklable):
         of its wait. So it shows your own writes, and never goes back. A client fails over to its next node by itself.
 
         The node runs the query again when a write changes a key or a range that it has read. A query that has read the time
-        also runs once a second. Equal watches at a node share their runs, and take up to about an eighth of its thread.
+        also runs once a second. Equal watches at a node share their runs, and yield most of its thread to calls.
 
         If the query raises an exception, so does the iteration, as :meth:`read` does at a client. That counts as an answer: if
         you go on with the same watch, it waits for a different one. For the other errors, also see :meth:`read`.

@@ -54,6 +54,8 @@ class _AnyQueryWatch[R](Unpicklable):
             outcome = await self._poll(self._known if since == math.inf else b"")
             if isinstance(outcome, BaseException):
                 since = min(since, now := self._waiter.now())
+                if isinstance(outcome, NotAvailable) and now - since >= self._timeout:
+                    outcome.add_note("With timeout=math.inf, a watch outlasts any outage")
                 if not self._may_pass(outcome) or now - since >= self._timeout:
                     raise outcome
                 await self._waiter.expect_within(min(max(now - since, _FIRST_PAUSE_SECONDS), _LONGEST_PAUSE_SECONDS))
@@ -112,12 +114,24 @@ class QueryWatch[R](_AnyQueryWatch[R]):
         """The same as :meth:`close`, for ``contextlib.aclosing``."""
         self.close()
 
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        self.close()
+
 
 class SyncQueryWatch[R](_AnyQueryWatch[R]):
     """The answers of a query, for threads: ``for answer in watch``. :meth:`SyncGroup.watch` returns it.
 
     Any thread may call :meth:`close`. After an error, you may go on with the same watch.
     """
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.close()
 
     def __iter__(self) -> Self:
         return self

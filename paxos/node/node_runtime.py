@@ -47,15 +47,15 @@ from paxos.node.cluster.lookups import Lookups
 from paxos.node.hangs import Hangs
 from paxos.node.maintenance import Maintenance
 from paxos.node.platform import Platform
+from paxos.node.purger import Purger
 from paxos.node.status.limit_watcher import LimitWatcher
 from paxos.node.status.state_machine_statistics import Reports
 from paxos.node.status.survey import Survey
+from paxos.node.watches import NodeWatches
 from paxos.status import NodeStatus
 
 if TYPE_CHECKING:
     from paxos.node.archive.archiver import Archiver
-    from paxos.node.purger import Purger
-    from paxos.node.watches import NodeWatches
 
 #: The largest number of values that a single group applies in one turn of the event loop. ``TURN_NS`` limits the time.
 VALUES_OF_ONE: Final = 2048
@@ -173,8 +173,6 @@ class NodeRuntime:
     @cached_property
     def watches(self) -> NodeWatches:
         """The watched queries. Any thread may read this."""
-        from paxos.node.watches import NodeWatches  # lazy: many nodes have none
-
         return NodeWatches(self.tasks, self.groups.run_queue, self.first.proposals.slow.meter)
 
     def start(self) -> None:
@@ -337,8 +335,6 @@ class NodeRuntime:
 
     @cached_property
     def purger(self) -> Purger:
-        from paxos.node.purger import Purger  # lazy: most clusters are never purged
-
         return Purger(self._platform, self.groups, self.cluster.versions, self.tasks, self.archiver)
 
     def do_regular_work(self) -> None:

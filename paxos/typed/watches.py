@@ -6,6 +6,7 @@ from typing import Any, cast
 from paxos.group.system.records import WriteSet
 from paxos.machine.context import QueryContext, attach, context_of
 from paxos.node.cluster.extension import GroupHost
+from paxos.typed.clock_readers import clock_readers
 from paxos.typed.tables._journal import split_changes
 from paxos.typed.tables._tracker import Readers, Tracker
 from paxos.typed.tables.tracking import track
@@ -22,6 +23,7 @@ class QueryTracker:
         self._layout_changes = self._state.layout_changes
         self._tracker, self._readers = Tracker(), Readers[object]()
         self._facts = _Facts(self._tracker, host.agreed.context, maker.present_times)
+        self._clock_readers = tuple(name + b"(" for name in clock_readers(type(self._machine)))
         self.forget = self._readers.remove
         track(self._machine, self._state.sections, self._tracker)
         self._write_sets.watchers.append(self._note_write_set)
@@ -39,7 +41,7 @@ class QueryTracker:
         try:
             (outcome,) = machine.read_batch((query,))
             self._readers.add(reader, tracker)
-            return outcome, tracker.reads_context
+            return outcome, tracker.reads_context or query.startswith(self._clock_readers)
         finally:
             tracker.begin(False)
             attach(machine, context)

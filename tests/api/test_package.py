@@ -152,7 +152,7 @@ def test_a_node_of_bytes_loads_only_the_kernel(tmp_path: Path) -> None:
     loaded = {name for name in loaded_by(OF_BYTES % (str(tmp_path), free_port())) if name.startswith("paxos.")}
     assert not {"paxos.typed", "paxos.node.archive", "paxos.node.backups", "paxos.remote"} & loaded
     folders = {name.rpartition(".")[0] for name in loaded}
-    assert len(loaded - folders) <= 244, "load a feature only if it is set"
+    assert len(loaded - folders) <= 246, "load a feature only if it is set"
 
 
 @pytest.mark.long

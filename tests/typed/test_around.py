@@ -255,9 +255,9 @@ def test_a_bad_context_sends_nothing() -> None:
         while bad:
             with pytest.raises(paxos.InvalidValue, match="context="):
                 await client.execute(Bank.add(1))
-        with pytest.raises(IndexError):
-            await client.execute(Bank.add(1))
         assert await sim.node(1).read(Bank.balance()) == 0
+        await client.execute(Bank.add(1))  # now the function raises, which changes no outcome
+        assert await client.read(Bank.balance()) == 1
         for function in {"a": "b"}, story:
             with pytest.raises(paxos.ConfigError, match="context="):
                 await sim.connect(context=function)
@@ -464,7 +464,7 @@ def test_the_direct_subclass_of_a_hook_replaces_it_too() -> None:
         audit = Recording.record
 
     assert not play(lambda sim: sim.execute(Trusting.add(1)), Trusting)
-    assert [("Trusting.add", {}, None)] == SEEN
+    assert SEEN == [("Trusting.add", {}, None)]
 
 
 def test_a_wrong_hook_is_refused_at_its_definition() -> None:

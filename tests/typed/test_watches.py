@@ -3,9 +3,11 @@
 import asyncio
 import contextlib
 import random
+import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Coroutine
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from typing import Any
 
 import pytest
@@ -205,6 +207,54 @@ async def test_a_query_that_reads_the_time_changes_without_a_write(sim: SimClust
     assert screen.answers == [False]
     await asyncio.sleep(2)
     assert screen.answers == [False, True]
+
+
+@dataclass
+class Sale:
+    time: float
+
+    @property
+    def is_open(self):
+        return time.time() < self.time
+
+
+def is_over(sale):
+    return datetime.now(UTC).timestamp() > sale.time
+
+
+class Sales(Shop):
+    @query
+    def by_property(self) -> bool:
+        RUNS["by_property",] += 1
+        return Sale(0).is_open
+
+    @query
+    def by_function(self) -> bool:
+        RUNS["by_function",] += 1
+        return self._ask()
+
+    def _ask(self):
+        return all(is_over(sale) for sale in [Sale(0)])
+
+    @query
+    def without_clock(self) -> float:
+        RUNS["without_clock",] += 1
+        return Sale(0).time
+
+
+@pytest.mark.parametrize("name", ["by_property", "by_function", "without_clock"])
+def test_a_query_that_reads_the_clock_of_its_machine_runs_again(name):
+    async def story():
+        async with sim.node(1).watch(getattr(Sales, name)()) as watch:
+            screen = Screen(watch)
+            await asyncio.sleep(2)
+            RUNS.clear()
+            await asyncio.sleep(20)
+        await screen.task
+        assert RUNS[name,] == 0 if name == "without_clock" else 18 <= RUNS[name,] <= 22
+
+    with SimCluster(Sales, seed=1) as sim:
+        sim.run(story())
 
 
 @pytest.mark.parametrize("end", ["close", "cancel", "break", "client"])
