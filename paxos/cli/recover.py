@@ -200,7 +200,8 @@ def command(
 
     The report says which instances are kept, and which may be lost. With --new-cluster the command also makes the data
     directories of a new cluster, which old nodes cannot join. It refuses if a majority of intact nodes is left:
-    start those nodes instead. With --copies it makes a new cluster from copies of any nodes, for example to test it.
+    start those nodes instead. With --copies it takes copies of any nodes. The new cluster replaces the old one, and sends
+    its effects. For a paused cluster to test with, use `paxos backup restore --copy`.
     Give -c with the settings of a node: the command then refuses if their archive has later writes.
 
     \b

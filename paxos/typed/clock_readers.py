@@ -3,6 +3,7 @@
 The search goes by the names in the code. It errs toward yes, which only makes a watched query run once a second.
 """
 
+import dis
 import inspect
 import sys
 import time
@@ -13,7 +14,6 @@ from typing import Final
 from paxos.typed.codec.caching import cached
 from paxos.typed.methods import Declaration
 
-#: ``time`` is missing, because many rows have a field of that name.
 _CLOCK_NAMES: Final = frozenset({"now", "utcnow", "today", "time_ns", "monotonic", "monotonic_ns"})
 
 
@@ -36,12 +36,17 @@ def _reads_clock(member: object, owner: type, seen: set[FunctionType]) -> bool:
     seen.add(member)
     names, known = {*_names_in(member.__code__)}, member.__globals__
     scopes = [known, *(vars(each) for each in (*owner.__mro__, *known.values()) if isinstance(each, type | ModuleType))]
-    found = (scope[name] for scope in scopes for name in names if name in scope and (scope is known or name != "time"))
+    found = (scope[name] for scope in scopes for name in names if name in scope)
     return bool(names & _CLOCK_NAMES) or any(_reads_clock(each, owner, seen) for each in found)
 
 
 def _names_in(code: CodeType) -> Iterator[str]:
-    yield from code.co_names
+    for step in dis.get_instructions(code):
+        if step.opcode in dis.hasname and (step.opname, step.argval) != (
+            "LOAD_ATTR",
+            "time",
+        ):  # many rows have this field
+            yield step.argval
     for each in code.co_consts:
         if isinstance(each, CodeType):
             yield from _names_in(each)
