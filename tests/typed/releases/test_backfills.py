@@ -389,8 +389,9 @@ BEFORE, WITH_METHOD, WITH_FILLED = ("o",), ("oxy", "method"), ("oxy", "filled")
         ([("oxy",), ("xy",)], False, 2),
         ([("xy",), ("",), ("", "", "other")], True, 2),
         ([("oxy", "filled", "other"), ("o", "", "other")], True, 2),
+        ([("oxy",), ("o", "", "other"), ("oxy",)], True, 2),
     ],
-    ids=["one new name", "an old name", "an old name, later", "all new names, later", "all new names"],
+    ids=["one new name", "an old name", "an old name, later", "all new names, later", "all new names", "and back"],
 )
 def test_the_removed_names_decide_what_heirs_leave(later: list[tuple[str, ...]], is_refused: bool, runs: int) -> None:
     async def story(cluster: SimCluster) -> None:
