@@ -91,7 +91,7 @@ NAMING_STOPPED = [
 #: These commands take no group. Those that change all groups have their own tests with groups on some of the nodes.
 OTHERS = [
     "bench", "certs", "demo", "doctor", "help", "init", "run", "sim",
-    "member add", "member move", "member promote", "member remove", "member replace",
+    "admin purge", "member add", "member move", "member promote", "member remove", "member replace",
 ]  # fmt: skip
 
 

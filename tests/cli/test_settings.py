@@ -25,7 +25,7 @@ def read(text: str, **flags: str) -> RunSettings:
 
 def test_each_argument_of_a_node_is_a_key() -> None:
     names = {*inspect.signature(paxos.Node.open).parameters, *(each.name for each in dataclasses.fields(paxos.Options))}
-    assert names - KEYS.keys() == {"options", "on_alarm"}
+    assert names - KEYS.keys() == {"options", "on_alarm", "context"}
 
 
 def test_flags_replace_the_environment_which_replaces_the_file(monkeypatch: pytest.MonkeyPatch) -> None:

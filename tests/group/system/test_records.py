@@ -85,6 +85,8 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
     (r.Quota(4096), tagged('{"type":"Quota","size":4096}')),
     (r.EventLimit(1 << 20), tagged('{"type":"EventLimit","size":1048576}')),
     (r.KeyLimit(7), tagged('{"type":"KeyLimit","keys":7}')),
+    (r.Purge(9, 3), tagged('{"type":"Purge","number":9,"last_group":3}')),
+    (r.Forget(9), tagged('{"type":"Forget","number":9}')),
 ]  # fmt: skip
 
 

@@ -118,7 +118,7 @@ def test_a_slow_call_names_a_recent_full_collection(collector: Mock, simulated: 
     slow = SlowCalls(Mock(new_meter=Meter, now=int), 0.2, Mock(), simulated)
 
     def is_named(part: str, took: int = 10**7) -> bool:
-        slow._report("", "write", took, {part: took}, 0, failed=False)
+        slow._report("", "write", took, {part: took}, 0, failed=False, calls=())
         return "garbage collector" in str(slow.recent().calls[0])
 
     assert not is_named("apply")

@@ -43,6 +43,7 @@ REPEATED: dict[str, _Call] = {
     "create_group": lambda c: c.create_group("new", kind="ledger", **T),
     "drop_group": lambda c: c.drop_group("old", **T),
     "events": lambda c: c.events(**T),
+    "watch": lambda c: c.watch(GET, **T),
     "leaders": lambda c: c.leaders(),
     "admin.memberships": lambda c: c.admin.memberships(),
     "admin.group_changes": lambda c: c.admin.group_changes(),
@@ -81,6 +82,7 @@ OTHERS = {
     "it sends nothing": "admin close group in_process tables tables.to_insert",
     "it sends the requests of a call above": "on_leader_change admin.on_members_change admin.open_backup",
     "it has a test below, because its timeout does not end it": "admin.rebalance admin.upgrade",
+    "it cannot end while a member is down": "admin.purge",
 }
 
 
