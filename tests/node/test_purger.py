@@ -188,6 +188,26 @@ def test_the_timeout_limits_each_step_and_not_the_whole_purge() -> None:
         sim.run(main())
 
 
+def test_a_snapshot_that_fails_without_a_text_holds_the_purge_up() -> None:
+    class Mute(Cellar):
+        def snapshot(self, writer: paxos.SnapshotWriter) -> None:
+            if errors:
+                raise errors[0]
+            super().snapshot(writer)
+
+    async def main() -> None:
+        await sim.node(1).execute(b"1")
+        with pytest.raises(paxos.OutcomeUnknown, match="LookupError"):
+            await sim.node(1).admin.purge(timeout=8)
+        errors.clear()
+        await sim.node(1).admin.purge()
+        assert (all_secrets(sim), await sim.node(1).read(b"")) == (set(), [1])
+
+    errors = [LookupError()]
+    with SimCluster(Mute, nodes=1, seed=1) as sim:
+        sim.run(main())
+
+
 def test_a_retry_does_not_run_again_and_a_live_subscriber_misses_nothing() -> None:
     async def main() -> None:
         node = sim.node(1)
