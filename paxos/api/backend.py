@@ -136,7 +136,7 @@ class _Attaching:
             context = self.context()
         except Exception as error:  # for example, no request runs where a lock is renewed in the background
             context = None
-            _report(type(error), str(error)[:200])
+            _report(f"{error!r:.200}")
         tail = encoded_context(context)
         return [type(x)(x.method, with_context(x.data, tail)) if isinstance(x, EncodedCall) else x for x in values]
 
@@ -148,8 +148,8 @@ class _Attaching:
 
 
 @lru_cache  # so each failure is logged once
-def _report(cls: type, text: str) -> None:
-    logger.warning("the function in context= has raised %s: %s. Such calls go on without a context", cls.__name__, text)
+def _report(error: str) -> None:
+    logger.warning("the function in context= has raised %s. Such calls go on without a context", error)
 
 
 class Unpicklable:
