@@ -1,4 +1,5 @@
 from collections.abc import Callable, Iterable, Iterator
+from types import GenericAlias
 from typing import Self, final
 
 def section_id(name: bytes) -> int:
@@ -29,6 +30,7 @@ class Tracker:
 class Readers[T]:
     """Finds the readers whose keys or ranges a write set touches (rule 102). The other readers hardly add to its time."""
 
+    def __class_getitem__(cls, item: object, /) -> GenericAlias: ...
     def add(self, reader: T, tracker: Tracker) -> None:
         """Replaces the keys and ranges of a reader by those that a tracker has recorded."""
     def remove(self, reader: T) -> None: ...
