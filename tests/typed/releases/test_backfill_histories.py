@@ -18,6 +18,8 @@ from priced_shop import FILLS, LATER, OLD, RELIES, REVERTED, WITHOUT_CENTS, roll
 pytestmark = pytest.mark.slow
 
 STEPS, ROWS, NODES = 16, 40, (1, 2, 3)
+#: A history takes about two seconds, so 100 of them would come too close to the time limit of one test.
+HISTORIES_PER_TEST = 20
 
 
 class History:
@@ -79,7 +81,13 @@ class History:
 
     async def revert_late(self) -> None:
         """New releases follow RELIES, and inherit its record. LATER then skips FILLS wherever the dice want it."""
-        await self.roll_out(FILLS, RELIES, LATER, RELIES, self.dice.choice([REVERTED, WITHOUT_CENTS]))
+        revert = self.dice.choice([REVERTED, WITHOUT_CENTS])
+        await self.roll_out(FILLS, RELIES, LATER, RELIES)
+        if revert == REVERTED:  # It looks like LATER, beside which RELIES must serve. So RELIES stops first.
+            for node in NODES:
+                await self.cluster.crash(node)
+            await self.deploy(REVERTED, *NODES)
+        await self.roll_out(revert)
         await self.cluster.sleep(2)
         await self.roll_out(FILLS)
         await self.cluster.sleep(3)
@@ -149,9 +157,10 @@ def test_a_history(seed: int) -> None:
     play(seed)
 
 
+@pytest.mark.parametrize("offset", range(0, 100, HISTORIES_PER_TEST))
 @pytest.mark.parametrize("first", nightly(*map(int, os.environ.get("HISTORY_SEEDS", "100 200 300").split())))
-def test_many_histories(first: int) -> None:
-    for seed in range(first, first + 100):
+def test_many_histories(first: int, offset: int) -> None:
+    for seed in range(first + offset, first + offset + HISTORIES_PER_TEST):
         try:
             play(seed)
         except BaseException as error:

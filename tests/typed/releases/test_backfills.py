@@ -134,6 +134,17 @@ def test_it_runs_again_after_a_late_revert(before: list[int], revert: int) -> No
     play(shop(OLD), story)
 
 
+def test_a_revert_that_follows_the_method_inherits_nothing() -> None:
+    async def story(cluster: SimCluster) -> None:
+        await cluster.execute(shop(OLD).set_prices(KEYS, 10))
+        await deploy(cluster, FILLS, RELIES, FILLS, REVERTED)
+        await cluster.execute(shop(REVERTED).set_prices([7], 25))
+        with pytest.raises(paxos.SchemaDiffers, match="fill_cents has not run"):
+            await roll_out(cluster, shop(RELIES), 3)
+
+    play(shop(OLD), story)
+
+
 def test_a_release_may_remove_the_field_later_and_be_taken_back() -> None:
     async def story(cluster: SimCluster) -> None:
         await cluster.execute(shop(OLD).set_prices(KEYS, 10))
