@@ -395,7 +395,7 @@ def test_a_stale_read_after_a_crash_needs_no_other_node() -> None:
     c = Checked()
 
     async def story() -> None:
-        await c.write()
+        await c.write(pause=0.1, at=1)  # so that its log knows of a chosen value
         await c.crash(2)
         await c.crash(3)
         await c.code(Sum, 1)

@@ -202,6 +202,7 @@ def test_a_new_member_votes_in_all_groups_with_any_timeouts() -> None:
 @pytest.mark.parametrize("kind", ["transfer", "stand"])
 def test_simulated_faults_move_the_leadership_of_any_group(cluster: Cluster, kind: str) -> None:
     group = make(cluster)
+    cluster.run(1)  # a node that is not yet in the group cannot stand
     first, before = cluster.leader(), cluster.leader(group)
     assert before is not None
     to = next(replica for replica in cluster.replicas if replica is not before)

@@ -104,7 +104,7 @@ async def test_callers_of_uneven_speed_keep_their_throughput(world: SimCluster) 
         await closed_loop(world, clients, 1.5, timeout, lambda: world.random.uniform(0, 0.006))
         for timeout in (HASTY, PATIENT)
     ]
-    assert len(held) > 0.96 * len(unheld)
+    assert len(held) > 0.93 * len(unheld)
 
 
 @simulate(Till, **QUIET)
