@@ -2,6 +2,7 @@
 
 import asyncio
 import signal
+import sys
 import threading
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -14,6 +15,7 @@ from marks import long_cases
 from nodes import DEADLINE, book
 from paxos.recipes import Lock
 from paxos.testing import SimCluster
+from process_cluster import wait_until
 from workshop import CALLERS, Scene, Workshop, kinds, play
 
 pytestmark = pytest.mark.slow
@@ -200,6 +202,10 @@ def test_one_cancelled_call_lets_only_a_few_others_pass_the_queue() -> None:
     play(story, "node")
 
 
+def _waits(code):
+    return code.co_qualname == "ThreadAnswer.wait" or code.co_filename.endswith("direct.py")
+
+
 class Gated(paxos.StateMachine):
     """Interrupts the main thread at the value "slow", and then waits."""
 
@@ -211,7 +217,9 @@ class Gated(paxos.StateMachine):
 
     def apply(self, instance: int, value: bytes) -> None:
         if value == b"slow":
-            signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGINT)
+            main = threading.main_thread().ident or 0
+            wait_until(lambda: _waits(sys._current_frames()[main].f_code), "the caller waits for its outcome")
+            signal.pthread_kill(main, signal.SIGINT)
             assert self.go.wait(DEADLINE)
         self.values.append(value)
 
