@@ -748,7 +748,8 @@ def test_a_node_that_is_added_again_does_not_wait_for_a_removed_one(restarted: b
         cluster.close()
 
 
-def test_a_copy_of_an_earlier_incarnation_cannot_join_in_place_of_its_node(cluster: Cluster) -> None:
+@pytest.mark.parametrize("copy_after", [0.001, 0.003, 0.005, 0.02, 0.04])
+def test_a_copy_of_an_earlier_incarnation_cannot_join_in_place_of_its_node(cluster: Cluster, copy_after: float) -> None:
     """The copy was made while its incarnation was joining. It still asks for this place after a newer one has it."""
     node = follower(cluster)
     for copied in (True, False):
@@ -757,7 +758,7 @@ def test_a_copy_of_an_earlier_incarnation_cannot_join_in_place_of_its_node(clust
         assert node.start()
         assert cluster.run_until(lambda: bool(node.status().bootstrapped), 20)
         if copied:
-            cluster.run(0.02)  # until its log knows the cluster, too
+            cluster.run(copy_after)  # until its log knows the cluster, too
             assert not cluster.world.votes(node.index)
             assert cluster.clone([node.id], together=False)
         assert cluster.run_until(lambda: cluster.world.votes(node.index) and cluster.level(), 20)
