@@ -419,7 +419,8 @@ class Admin(_Admin):
 
         :param timeout: the seconds within which some member must make progress. The whole call has no time limit.
         :returns: the locations of the members' archives. These archives, and all earlier backups, still have the data.
-        :raises ChangeRefused: a state machine has no ``snapshot`` and ``restore``, so it needs its whole log.
+        :raises ChangeRefused: a state machine has no ``snapshot`` and ``restore``, so it needs its whole log. Or the main
+            state machine has failed at this node.
         :raises VersionRefused: call :meth:`upgrade` first.
         :raises OutcomeUnknown, NotAvailable: the call timed out. The message names the members that have not purged, and why.
         """

@@ -69,6 +69,10 @@ class Purger:
     async def purge(self, timeout: float, *, is_first: bool = True) -> list[str]:
         """Orders a purge, and waits for all members. Returns their archives."""
         first, table = self._first, self._groups.table
+        if first.error is not None:
+            raise ChangeRefused(
+                "the main state machine has failed at this node. Repair it first; see `paxos help repair`"
+            )
         await catch_up(first, self._tasks, deadline := self._tasks.now() + nanoseconds(timeout))
         if unable := [group_title(it.name) for it in self._groups.running.values() if not it.checkpoints.supported]:
             raise ChangeRefused(f"{listed(unable)} cannot be purged, and all groups share the log: {UNABLE}")
