@@ -8,6 +8,7 @@ import pytest
 import paxos
 from disk_machines import Tidy
 from erased import secret, secrets_among
+from nodes import DEADLINE, book
 from paxos.native.engine import formats
 from paxos.node.purger import GROUPS_AT_ONCE
 from paxos.testing import SimCluster
@@ -349,3 +350,12 @@ def test_purges_keep_their_promises_under_all_faults() -> None:
     for seed in range(12):
         total.add(play(seed, spares=2 * (seed % 4 == 0)))
     assert total.operations.keys() >= {"purges", "purges left to the cluster", "results dropped by a purge"}
+
+
+@pytest.mark.parametrize("name", ["unapplied-0000000000000000.new", "unapplied-0000000000000000"])
+def test_a_purge_deletes_a_copy_of_values_that_a_crash_has_left(name, tmp_path):
+    with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=Vault, mirror=False) as node:
+        node.execute(Vault.add(1), timeout=DEADLINE)
+        (left := tmp_path / "checkpoints" / name).write_text(secret(1))
+        node.admin.purge(timeout=DEADLINE)
+    assert not left.exists()

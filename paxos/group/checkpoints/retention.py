@@ -32,6 +32,7 @@ from paxos.group.checkpoints.files import MANIFEST, file_name, found
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.schedule import Schedule
 from paxos.group.checkpoints.transfer import CheckpointSender
+from paxos.group.checkpoints.unapplied import remove_leftovers
 from paxos.group.tasks.runner import Tasks
 from paxos.logger import logger
 from paxos.native.engine._node_engine import GroupEngine
@@ -202,6 +203,7 @@ class Retention:
             in_use = {each.instance for each in self.store.list()}.difference(self.store.surplus(0, [], fetched))
             for old in [old for old in found(self.store.files) if old < instance and old not in in_use]:
                 self.store.remove(old)
+            remove_leftovers(self.store.files, instance)
             self.store.files.sync_directory()
             return all(
                 int(old[1], 16) >= instance for old in map(_WITH_INSTANCE.match, self.store.files.names()) if old

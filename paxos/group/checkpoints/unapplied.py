@@ -27,7 +27,7 @@ import logging
 import re
 import struct
 from collections.abc import Callable, Generator, Iterator, Mapping
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -120,6 +120,16 @@ def unapplied_in(files: Files, incarnation: str) -> tuple[dict[int, int], dict[s
             if whose.hex() == incarnation:
                 there[first] = end
     return there, corrupt
+
+
+def remove_leftovers(files: Files, instance: int) -> None:
+    """Deletes the files that a checkpoint of ``instance`` makes useless: also unfinished ones, and those of earlier logs."""
+    for name in files.names():
+        if (found := re.fullmatch(f"{FILE}([0-9a-f]{{16}})(.new)?", name)) and int(found[1], 16) < instance:
+            with suppress(CorruptCheckpoint, struct.error):
+                if not found[2] and _HEAD.unpack(next(_blocks(files, name), b""))[1] > instance:
+                    continue
+            files.remove(name)
 
 
 def oldest_contiguous(there: Mapping[int, int], first_instance: int) -> int:
