@@ -29,7 +29,7 @@ class SchemaView:
         self.states = {id_: applied_state(machine) for id_, machine in machines.items()}
         #: The layouts that would record the schema, for each state machine that lacks it.
         self.extended: dict[int, bytes] = {}
-        #: What the schema does with each backfill, by state machine. The cluster has recorded that.
+        #: The roles of the schema in its backfills, by state machine, as the cluster has recorded them.
         self.roles: dict[int, dict[str, Role]] = {}
         self._violation, self._expiries = "", {id_: expiries_of(type(each)) for id_, each in machines.items()}
         self._compared: list[int] = []

@@ -29,7 +29,7 @@ DOUBTED, BROKEN = "?", "!"
 
 
 class Role(NamedTuple):
-    """What a recorded schema does with a backfill, and the stored names that came with the method."""
+    """The role of a recorded schema in a backfill, and the stored names that came with the method."""
 
     name: Literal["method", "filled", "moved on", "?", "!"]
     fields: list[str]

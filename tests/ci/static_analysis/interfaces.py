@@ -1,4 +1,4 @@
-"""What the folders on top of the kernel may use besides the public names. ``test_layers.py`` checks it.
+"""The private names that the folders on top of the kernel may use. ``test_layers.py`` checks them.
 
 An entry is a module, a name in one, or a *hook*: a private attribute by which the node reaches a state machine without
 knowing its class. None of this is public, so any release may change it. An unused entry fails the test, except in ``FOR_CLI``.
