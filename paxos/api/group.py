@@ -7,7 +7,16 @@ from typing import TYPE_CHECKING, Any, Concatenate, Literal, Protocol, cast, ove
 from paxos.api.admin import Admin, SyncAdmin
 from paxos.api.backend import GroupCalls, NodeCalls, Unpicklable, read_in_block
 from paxos.api.events import Subscription, SyncSubscription
-from paxos.api.waiting import ThreadWaiter, Waiter, blocking, blocking_iterator, changes, then_blocking, unchanged
+from paxos.api.waiting import (
+    ThreadWaiter,
+    Waiter,
+    blocking,
+    blocking_iterator,
+    changes,
+    give_up,
+    then_blocking,
+    unchanged,
+)
 from paxos.errors import NotAvailable
 from paxos.group.members.member_table import Members
 from paxos.group.tasks._pending import BLOCK, Pending, pending
@@ -105,10 +114,11 @@ class Group(Unpicklable):
         :raises NodeClosed: the node or the client was closed.
         """
         done = self._expect_awaited(timeout)
-        self._calls.execute(done, value, key, timeout, machine)
         try:
+            self._calls.execute(done, value, key, timeout, machine)
             return await done
         except BaseException:
+            give_up(done)
             # Break the reference cycle through the traceback. Otherwise frequent errors would keep the garbage collector busy.
             del done
             raise
@@ -132,8 +142,12 @@ class Group(Unpicklable):
             the error of each value. Any other exception applies to all values.
         """
         done = self._expect_awaited(timeout)
-        self._calls.execute_many(done, values, timeout, machine)
-        results: list[Any] = await done
+        try:
+            self._calls.execute_many(done, values, timeout, machine)
+            results: list[Any] = await done
+        except BaseException:
+            give_up(done)
+            raise
         return results
 
     async def abandon(self, key: str | bytes, *, timeout: float = 30.0) -> Outcome:

@@ -6,7 +6,7 @@ from typing import Any, NamedTuple, Self
 
 from paxos.api.backend import GroupCalls, Unpicklable, read_in_block
 from paxos.api.row import PlannedChange, Row, effect_of
-from paxos.api.waiting import Waiter, blocking, blocking_iterator
+from paxos.api.waiting import Waiter, blocking, blocking_iterator, give_up
 from paxos.errors import ConfigError, InvalidValue, NotAvailable, VersionRefused
 from paxos.typed.codec.caching import cached
 from paxos.typed.codec.errors import Malformed, MissingResource
@@ -111,8 +111,12 @@ class _Common(Unpicklable):
 
     async def _execute(self, call: str, *arguments: object, key: str | bytes | None = None) -> Any:
         command, done = self._makers[call](*arguments), self._expect_awaited(self._timeout)
-        self._calls.execute(done, command, key, self._timeout, self._machine)
-        return await done
+        try:
+            self._calls.execute(done, command, key, self._timeout, self._machine)
+            return await done
+        except BaseException:
+            give_up(done)
+            raise
 
 
 class _Pages:

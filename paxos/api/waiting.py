@@ -210,6 +210,15 @@ class ThreadWaiter:
             return save_backup(stream.read, to)
 
 
+def give_up(done: object) -> None:
+    """Cancels the write of a thread that leaves before the outcome, so that later writes wait for it (rule 97).
+
+    A signal can interrupt a thread before it waits, too. A task needs no help: it is cancelled only where it awaits.
+    """
+    if isinstance(done, ThreadAnswer) and not done.done():
+        done.cancel()
+
+
 def finish[T](call: Awaitable[T]) -> T:
     """Runs a call to its end on this thread. The call may await only the completions of a :class:`ThreadWaiter`.
 

@@ -44,9 +44,9 @@ ORDER: Final = (
         "interrupted-write-is-not-cancelled",
         "97: a thread's next write does not wait for the one that Ctrl-C has interrupted",
         "api/waiting.py",
-        "            self.cancel()\n",
-        "",
-        hunt=_CANCELLED + "test_a_thread_waits_for_its_interrupted_write",
+        "isinstance(done, ThreadAnswer) and not done.done()",
+        "False",
+        hunt=_CANCELLED + "test_a_write_that_is_interrupted_before_its_thread_waits_is_cancelled",
     ),
     Mutant(
         "lock-waits-for-a-cancelled-write",

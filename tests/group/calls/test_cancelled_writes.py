@@ -241,3 +241,42 @@ def test_a_thread_waits_for_its_interrupted_write(calls_before: int | None, tmp_
             machine.go.set()
         caller.execute(b"last", timeout=DEADLINE)
         assert machine.values[-2:] == [b"slow", b"last"]
+
+
+class Held(paxos.StateMachine):
+    """Waits at the value "slow"."""
+
+    own_thread = True
+
+    def __init__(self) -> None:
+        self.begun, self.go = threading.Event(), threading.Event()
+
+    def apply(self, instance: int, value: bytes) -> None:
+        if value == b"slow":
+            self.begun.set()
+            assert self.go.wait(DEADLINE)
+
+
+@pytest.mark.parametrize("function", ["__await__", "wait"])
+@pytest.mark.parametrize(("method", "value"), [("execute", b"slow"), ("execute_many", [b"slow"])])
+@pytest.mark.parametrize("at_client", [False, True], ids=["node", "client"])
+def test_a_write_that_is_interrupted_before_its_thread_waits_is_cancelled(at_client, method, value, function, tmp_path):
+    def interrupt(frame, event, _):  # Python runs the handlers of signals where a function begins
+        if event == "call" and frame.f_code.co_name == function:
+            assert machine.begun.wait(DEADLINE)
+            raise KeyboardInterrupt
+
+    machine, at = Held(), f"unix:{tmp_path}/s"
+    options = {"cluster": book(1), "state_machine": lambda: machine, "serve": at, "mirror": False}
+    with paxos.SyncNode.open(tmp_path / "1", node_id=1, **options) as node, paxos.connect_sync(at) as client:
+        caller = client if at_client else node
+        caller.execute(b"warm", timeout=DEADLINE)
+        try:
+            sys.setprofile(interrupt)
+            with pytest.raises(KeyboardInterrupt):
+                getattr(caller, method)(value, timeout=DEADLINE)
+            with pytest.raises(paxos.NotAvailable, match="an earlier write was cancelled"):
+                caller.execute(b"hasty", timeout=0.05)
+        finally:
+            sys.setprofile(None)
+            machine.go.set()
