@@ -1,8 +1,8 @@
 """Ready-made parts for services: a dict, counters, locks, queues, an outbox, and a job for one node.
 
 Begin with ``Dict.on``, ``Counter.on``, ``Lock.on``, ``Queue.on``, ``run_outbox`` or ``run_on_leader``. ``paxos help recipes``
-has examples. The public commands and queries are those of ``Counter``, those of ``Dict`` except ``page``, ``Queue.put`` and
-``Queue.count_jobs``. All others are private.
+has examples. The public commands and queries are those of ``Counter``, those of ``Dict`` except ``page``, ``Lock.holder``,
+``Queue.put`` and ``Queue.count_jobs``. All others are private.
 """
 
 # counter, dictionary, lock, queue, outbox, leader   one recipe each

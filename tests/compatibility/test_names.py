@@ -33,7 +33,7 @@ def test_the_public_names_are_the_listed_ones() -> None:
 
 def test_the_promise_is_small() -> None:
     """Each later release must keep each of these names. Make a new name private or provisional, unless users need it."""
-    assert len(names.FILE.read_text().splitlines()) <= 793
+    assert len(names.FILE.read_text().splitlines()) <= 794
 
 
 @pytest.mark.parametrize(
