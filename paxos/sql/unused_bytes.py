@@ -30,6 +30,8 @@ async def clear(
     pin: Callable[[], tuple[bytes, PageReader]], tasks: Tasks, propose: Callable[[bytes], Awaitable[bytes]]
 ) -> None:
     """``pin`` returns the base and a reader of the present state. The lock stays held, since a commit can move unused bytes."""
+    with contextlib.closing(pin()[1]) as reader:
+        _check_size(reader.pages[2])  # the caller retries, so a refusal under the lock would keep all writers out
     take = p.Take(_OWNER_ID, _LEASE_SECONDS, name="paxos admin purge").encode()
     while p.read_lock(await propose(take)).holder != _OWNER_ID:
         await tasks.sleep(_PAUSE_SECONDS)
@@ -43,6 +45,11 @@ async def clear(
                 raise NotAvailable(f"its free pages could not be cleared: {outcome.name}")
             base = lock.base
     await propose(p.Leave(_OWNER_ID).encode())
+
+
+def _check_size(pages: int) -> None:
+    if pages >= _MOST_PAGES:
+        raise StorageError("a database of 128 GiB or more cannot be purged. Delete rows, and run VACUUM")
 
 
 def _batches(read: Callable[[int], bytes], size: int) -> Iterator[list[p.Change]]:
@@ -59,8 +66,7 @@ def _batches(read: Callable[[int], bytes], size: int) -> Iterator[list[p.Change]
 def _unused(read: Callable[[int], bytes], size: int) -> Iterator[_Unused]:
     if not (head := read(1)).startswith(b"SQLite format 3\0"):
         return
-    if size >= _MOST_PAGES:
-        raise StorageError("a database of 128 GiB or more cannot be purged")
+    _check_size(size)
     usable, has_pointer_maps, trunk = p.PAGE_BYTES - head[20], any(head[52:56]), int.from_bytes(head[32:36])
     free: dict[int, int] = {}  # by page of the freelist: its used bytes
     while trunk and trunk not in free:

@@ -233,6 +233,19 @@ def test_a_purge_waits_for_an_old_transaction_while_the_database_serves(tmp_path
             assert (secrets_in(tmp_path), reader.execute("select * from people").fetchall()) == (set(), [("live",)])
 
 
+def test_a_database_that_is_too_large_still_takes_writes(tmp_path, monkeypatch):
+    monkeypatch.setattr("paxos.sql.unused_bytes._MOST_PAGES", 8)
+    with running(tmp_path, 1) as nodes:
+        nodes[1].create_group("db", kind="sql", timeout=DEADLINE)
+        with nodes.sql() as db:
+            db.execute("create table t as select zeroblob(100000)")
+            while "cannot be purged" not in complaint(1, "admin", "purge", "--at", nodes.at(1), "--timeout", 1):
+                pass
+            db.execute("drop table t")
+            db.execute("vacuum")
+        nodes[1].admin.purge(timeout=DEADLINE)
+
+
 def test_an_observer_purges_too(tmp_path: Path) -> None:
     with running(tmp_path, 1) as nodes:
         group = nodes[1].create_group("kept", kind="shop", timeout=DEADLINE)
