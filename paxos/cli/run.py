@@ -145,7 +145,7 @@ def command(settings: RunSettings, until_stdin_ends: bool) -> None:
       1   the node cannot start or continue, as when its port is in use
       2   a setting is wrong, or your class cannot be imported
       70  an invariant is broken; see `paxos help repair`, also for 74 and 75
-      74  a write to the log has failed
+      74  the log cannot be written or read
       75  a call has blocked the node for exit_after_stuck
     """
     if not (settings.state_machine or settings.kinds or settings.redis or settings.databases is not None):
