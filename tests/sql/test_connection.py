@@ -577,8 +577,10 @@ def test_ctrl_c_at_any_point_leaves_the_database_usable(site: Site, end: str) ->
     db, neighbour, other = table(site), site.connect(), site.connect(1)
     folder, left = os.path.dirname(session.__file__), 0
 
-    def interrupt(frame: FrameType, event: str, _: object) -> None:
+    def interrupt(frame: FrameType, event: str, function: object) -> None:
         nonlocal left
+        if event == "c_return" and function.__name__ == "__enter__":
+            return  # Python 3.15 handles no signal here. 3.14 does, and then no `with` releases its lock
         if event in ("call", "c_return") and frame.f_code.co_filename.startswith(folder) and (left := left - 1) == 0:
             raise KeyboardInterrupt
 

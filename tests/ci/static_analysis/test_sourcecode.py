@@ -169,9 +169,9 @@ ADVICE = re.compile(
     r"|\b(set|move) (the|this|its)\b[^.;]*\baside|of no use",
     re.IGNORECASE,
 )
-#: These words say that the old data is safe, or that there is none.
+#: These words say that the old data is safe, that there is none, or that the operator wants it gone.
 SAFE = re.compile(
-    "keep|lost its disk|each lost node|was verified|node {new}|Add a node|Replace the voter", re.IGNORECASE
+    "keep|lost its disk|each lost node|was verified|node {new}|Add a node|Replace the voter|erased data", re.IGNORECASE
 )
 
 

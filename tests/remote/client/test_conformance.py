@@ -116,7 +116,7 @@ class Script:
             keywords.setdefault("timeout", DEADLINE)
         begin = partial(method, *arguments, **keywords)
         try:
-            at_once = "group", "tables", "leaders", "memberships", "group_changes", "open_backup"
+            at_once = "group", "tables", "watch", "leaders", "memberships", "group_changes", "open_backup"
             if name.rpartition(".")[2] in at_once or "on_" in name:
                 return begin()
             if name == "events" and not self.threads:
@@ -180,7 +180,13 @@ async def use_group(script: Script, group: Any, peer: paxos.Group) -> None:
     await expect(None, group, "wait_ready")
     await lead(script, group, peer)
     _, cursor = await script.call(group, "read", TOTAL, with_cursor=True)
+    watch = await script.call(group, "watch", TOTAL)
+    assert await script.next(watch) == 0
     await expect(1, group, "execute", PAY)
+    assert await script.next(watch) == 1
+    watch.close()
+    assert await script.next(watch) == END
+    await expect(TypeError, group, "watch", PAY)
     events = await script.call(group, "events", "paid", after=cursor)
     assert (await script.next(events)).value == 1
     events.close()
@@ -262,6 +268,7 @@ async def use_cluster(script: Script, node: Any, peer: paxos.Node, path: Path) -
     await expect(1, node, "admin.upgrade")
     await expect([], node, "admin.unused_data")
     await expect(None, node, "admin.drop_data", [])
+    await expect([], node, "admin.purge")
 
     info = await expect(paxos.BackupInfo, node, "admin.backup", path / "backup")
     assert (info.bytes, set(info.instances)) == ((path / "backup").stat().st_size, {"", "kept"})
