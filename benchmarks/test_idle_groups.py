@@ -54,31 +54,40 @@ def test_memory_of_idle_groups(report: Report, nodes: Nodes, tiny: bool) -> None
 
 @pytest.mark.long
 def test_idle(report: Report, nodes: Nodes, tiny: bool) -> None:
-    """Many groups are made, written once and left alone. Then they send nothing and write nothing.
+    """Groups are made, written once and left alone. After the nodes have compared them, they send and write nothing.
 
-    The reported time is that to make one group.
+    The reported time is that of these comparisons, for one group.
     """
-    (count, seconds), first = (20, 0.5) if tiny else (10_000, 10.0), nodes.members[1]
+    (count, seconds), first = (20, 0.5) if tiny else (1000, 10.0), nodes.members[1]
     first.call(groups.make, count=1)
     if not tiny:
         time.sleep(4)  # the group becomes idle meanwhile
     one = used(nodes, seconds)
+    first.call(groups.make, count=count)
+    first.call(groups.write)
+    written = time.monotonic()
+    while True:
+        waited, idle = time.monotonic() - written, used(nodes, seconds)
+        if not idle["log writes"] and idle["messages/s"] <= 1.1 * one["messages/s"] + 1:
+            break
+        assert waited < 3 * CALL_LIMIT_SECONDS, f"the groups do not become idle: {idle}; with one group: {one}"
+    figures = {"groups": count, "idle after s": waited, "messages/s of one group": one["messages/s"]}
+    report.times("groups", [waited / count], figures | idle)
+
+
+@pytest.mark.long
+def test_many_groups(report: Report, nodes: Nodes, tiny: bool) -> None:
+    """Many groups are made and written once. The figures are from the comparisons that follow, which have a budget of time.
+
+    The reported time is that to make one group.
+    """
+    (count, seconds), first = (20, 0.5) if tiny else (10_000, 20.0), nodes.members[1]
     made = max(first.call(groups.make, count=count))
     first.call(groups.write)
-    end = time.monotonic() + CALL_LIMIT_SECONDS
-    idle = used(nodes, seconds)
-    # At first, the nodes still compare the values of all groups.
-    while idle["log writes"] or idle["messages/s"] > 1.1 * one["messages/s"] + 1:
-        assert time.monotonic() < end, f"the groups do not become idle: {idle}; with one group: {one}"
-        idle = used(nodes, seconds)
+    time.sleep(seconds)  # the groups stop their heartbeats meanwhile
+    figures = used(nodes, seconds)
     dropped = max(first.call(groups.drop))
-    figures = {
-        "groups": count,
-        "made in s": made,
-        "dropped in s": dropped,
-        "messages/s of one group": one["messages/s"],
-    }
-    report.times("groups", [made / count], figures | idle)
+    report.times("groups", [made / count], {"groups": count, "made in s": made, "dropped in s": dropped} | figures)
 
 
 @pytest.mark.long

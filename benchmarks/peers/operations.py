@@ -43,7 +43,11 @@ OPERATIONS = {
         ("one more idle group, with an empty state", "{} kB at each node", "kB for each group"),
     ]),
     "idle": ("test_idle_groups.py::test_idle", [
-        ("a node with 10,000 idle groups", "{} MB, {} % of a core, {} messages/s",
+        ("a node with 1,000 idle groups", "{} % of a core and {} messages/s, {} s after their last write",
+         "processor, % of a core", "messages/s", "idle after s"),
+    ]),
+    "compared": ("test_idle_groups.py::test_many_groups", [
+        ("a node that compares 10,000 groups", "{} MB, {} % of a core and {} messages/s",
          "memory, MB", "processor, % of a core", "messages/s"),
     ]),
     "writer": ("test_sql.py::test_one_writer[1]", [
