@@ -9,7 +9,7 @@ import pytest
 
 from model_checking import _rare_states
 from model_checking._bare_cluster import BareCluster
-from model_checking.adversary import Adversary, draw_tactics
+from model_checking.adversary import Adversary, Plot, draw_tactics
 from model_checking.schedules import parse, play, replay, shrink, text_of
 from model_checking.search import main, search
 from mutation.hunt import CAUGHT
@@ -272,9 +272,12 @@ def test_the_same_seed_gives_the_same_runs() -> None:
 
 @pytest.mark.long
 def test_the_search_reaches_each_rare_state_and_finds_nothing() -> None:
-    result = search(1, runs=100_000)
-    assert result.violation is None, f"{result.violation}, after:\n{text_of(result.schedule)}"
-    assert not result.missed, "if the adversary still reaches them in some minutes, take another seed"
+    # The rarest states need rival leaders, and a search of all subjects may give those few rounds.
+    mixed, rivals = search(1, runs=100_000), search(1, runs=8000, plot=Plot("rivals"))
+    for result in mixed, rivals:
+        assert result.violation is None, f"{result.violation}, after:\n{text_of(result.schedule)}"
+    missed = {*mixed.missed} & {*rivals.missed}
+    assert not missed, "if the adversary still reaches them in some minutes, take another seed"
 
 
 def test_a_search_that_misses_a_rare_state_fails(capsys: pytest.CaptureFixture[str]) -> None:

@@ -1,5 +1,7 @@
 """The workload ``service`` of campaigns: all features above the protocol together, and the checks of its answers."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from marks import long_cases, nightly
@@ -83,7 +85,7 @@ def test_the_model_of_the_tables_finds_lost_and_unfit_values(monkeypatch: pytest
         ("paxos.recipes.Outbox.add_effect", lambda machine, item: None, "effects"),
         ("paxos.typed.tables.row_codec.RowCodec.keep_hidden", lambda codec, before, row: row, "accounts"),
         ("paxos.typed.releases.row_scan.check_rows", lambda *arguments: (), "release 2 as its leader"),
-        ("paxos.typed.tables.backfills._fill", lambda *arguments: [], "declared index"),
+        ("paxos.typed.tables.backfills.IndexKeeper", lambda *_: SimpleNamespace(fill=lambda _: []), "declared index"),
     ]:
         with monkeypatch.context() as patch:
             patch.setattr(place, bug)
