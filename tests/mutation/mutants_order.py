@@ -49,6 +49,14 @@ ORDER: Final = (
         hunt=_CANCELLED + "test_a_write_that_is_interrupted_before_its_thread_waits_is_cancelled",
     ),
     Mutant(
+        "a-finished-wait-refuses-its-calls",
+        "97: a write that has waited for a cancelled one is refused, although it was sent",
+        "group/calls/deadlines.py",
+        "first <= now and not batch.done():",
+        "first <= now:",
+        hunt=_CANCELLED + "test_a_write_whose_turn_comes_at_its_deadline_is_not_both_refused_and_applied",
+    ),
+    Mutant(
         "lock-waits-for-a-cancelled-write",
         "97: a cancelled write holds up the commands of a lock",
         "group/calls/retry.py:_wait_for_cancelled",

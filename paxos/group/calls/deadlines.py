@@ -72,7 +72,7 @@ class Deadlines:
         now = self._now() - POLL_SECONDS  # a grace period, so that even a call with timeout=0 can get its answer
         for _ in range(len(self._batches)):
             batch, first, last, error = self._batches.popleft()
-            if first <= now:
+            if first <= now and not batch.done():  # the calls of a finished batch may be in flight in other batches
                 for completion, deadline in zip(batch.completions, batch.deadlines, strict=False):
                     if first <= deadline <= now and deadline < last:
                         complete_with(completion, error())

@@ -90,6 +90,22 @@ def test_a_later_write_is_refused_if_its_time_runs_out_first(how: str) -> None:
 
 
 @everywhere
+def test_a_write_whose_turn_comes_at_its_deadline_is_not_both_refused_and_applied(how):
+    """The calls are too large for one batch, so they go on in new ones. ``play`` compares each outcome with the state."""
+
+    async def story(scene):
+        for timeout in range(250, 320, 5):
+            given_up = asyncio.ensure_future(scene.call(0.3))
+            await asyncio.sleep(0.005)
+            given_up.cancel()
+            await asyncio.gather(scene.together(20, 0.01, timeout / 1000), scene.together(20, 0.01))
+            await asyncio.sleep(1)
+        assert kinds(scene.ended)["NotAvailable"]
+
+    play(story, how)
+
+
+@everywhere
 def test_a_write_that_is_cancelled_while_it_waits_is_never_sent(how: str) -> None:
     async def story(scene: Scene) -> None:
         before = len(scene.done())
