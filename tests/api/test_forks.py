@@ -48,7 +48,11 @@ def calls(node):
         "transfer_all": admin.transfer_all, "set_voters": lambda: admin.set_voters("a", [1]),
         "set_replicas": lambda: admin.set_replicas(1), "rebalance": admin.rebalance,
         "backup": lambda: admin.backup("never written"), "open_backup": admin.open_backup,
+        "purge": admin.purge, "watch": lambda: first_of(node.watch(paxos.recipes.Counter.total("a"))),
     }
+
+def first_of(watch):
+    return watch.__anext__() if hasattr(watch, "__anext__") else next(watch)
 
 def ended(call):
     result = call()
