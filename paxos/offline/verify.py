@@ -19,6 +19,7 @@ from paxos.native.engine.known_members import COPY, Others, others_of
 from paxos.native.log._data_dir import DataDir, segment_number
 from paxos.native.log._python_files import Files
 from paxos.native.log._recovery import recover
+from paxos.native.log.quarantine_mark import distrusted
 from paxos.offline.log_records import Record
 from paxos.offline.stopped_node import Progress, StoppedNode, silent
 from paxos.status import id_of
@@ -167,6 +168,8 @@ class _LogCheck:
             number, offset = node.locate(record.position)
             what = f"the record here ({record.type}, instance {record.instance}) contradicts the records before it"
             self._report_corrupt_log(node.name_of(number), offset, what)
+        elif report.members and (files := node.checkpoint_files()) is not None and (marked := distrusted(files)):
+            self._report_corrupt_log("", None, f"the node has marked its log as wrong: {marked[1]}")
         elif node.outcome == "torn":
             self._report_torn(log.cut or (0, 0), log.drop)
         self._list_segments()
@@ -198,7 +201,7 @@ class _LogCheck:
             what = "there are other files of this node, but no segment: the log has been lost"
             self.find("", None, "corruption", what, meaning, way_out)
 
-    def _report_corrupt_log(self, name: str, offset: int, what: str) -> None:
+    def _report_corrupt_log(self, name: str, offset: int | None, what: str) -> None:
         meaning, way_out = self._without_log(
             "The node moves the whole log to quarantine/ and fetches the data from the other nodes. "
             "It is then a new incarnation, and has no vote until it has caught up (with self_repair=False it refuses "

@@ -13,6 +13,7 @@ from mirror_machines import Journal
 from nodes import DEADLINE, book, cluster, until
 from paxos.cli import main
 from paxos.kv import KvStateMachine
+from paxos.offline import verify
 
 
 async def _live(path: Path) -> None:
@@ -73,3 +74,12 @@ def test_the_tools_know_all_groups(tmp_path: Path, capsys: pytest.CaptureFixture
     assert {(finding["path"], finding["level"]) for finding in report["findings"]} == {
         (f"checkpoints/{data.name}", "corruption"), (f"checkpoints/{data.name.replace('g3-', 'g2-')}", "left over"),
     }  # fmt: skip
+
+
+def test_verify_reports_a_log_that_its_node_has_marked_as_wrong(tmp_path):
+    asyncio.run(_live(tmp_path))
+    assert verify(tmp_path / "1").good
+    (tmp_path / "1/checkpoints/distrust").write_text("0\nits values differ from the majority\n")
+    (finding,) = [each for each in verify(tmp_path / "1").findings if each.level == "corruption"]
+    assert "differ from the majority" in finding.what
+    assert "refuses to start" in finding.meaning  # it is the only member
