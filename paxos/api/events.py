@@ -108,7 +108,7 @@ class _AnySubscription(Unpicklable):
         self._feed.attach(calls.subscribe)
 
     def __del__(self) -> None:
-        with contextlib.suppress(AttributeError):  # the constructor has refused an argument
+        if hasattr(self, "_feed"):  # else the constructor has refused an argument
             self._feed.close()
 
     def _own_feed(self) -> Feed:
