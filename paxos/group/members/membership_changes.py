@@ -393,7 +393,9 @@ class MembershipChanges:
         try:
             wanted = validate_change(table, change, ClusterView(self._addresses, view.reached, request.seen, removed))
         except ChangeRefused as error:
-            self._answer(node, ChangeDenied(number, str(error).encode()))
+            # The cluster finishes a drain by itself if it can. So a removal is refused only after that has ended.
+            if not (change.removes and self._groups.is_leaving(change.node_id, 0)):
+                self._answer(node, ChangeDenied(number, str(error).encode()))
             return None
 
         if wanted is None:  # the table contains the change
