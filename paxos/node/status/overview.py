@@ -140,6 +140,16 @@ class Overview(Struct, frozen=True):
     replicas: int | None = None  #: the number of voters that a new group gets; None: all
     unused: list[str] = []  #: the stored names that no member's class has
 
+    def without_keys(self) -> Overview:
+        """Leaves out the keys of rows that problems name, for a reader who may see no data."""
+
+        def cut(text: str) -> str:
+            return "".join(text.partition(SET_ASIDE)[:2])
+
+        problems = [replace(each, text=cut(each.text)) for each in self.problems]
+        groups = [replace(each, problems=[*map(cut, each.problems)]) for each in self.groups]
+        return replace(self, problems=problems, groups=groups)
+
 
 def take_overview(
     runtime: NodeRuntime, wait: float = WAIT_SECONDS, *, every_group: bool = False, fresh_ns: int = FRESH_NS

@@ -109,7 +109,7 @@ class MetricsPage:
 def _facts(runtime: NodeRuntime, points: list[Point]) -> tuple[HTTPStatus, bytes]:
     if (overview := take_overview(runtime)) is None:
         return HTTPStatus.SERVICE_UNAVAILABLE, b"the node is stopping\n"
-    facts, now = msgspec.to_builtins(overview), time.monotonic()
+    facts, now = msgspec.to_builtins(overview.without_keys()), time.monotonic()
     for alarm in facts["alarms"]:
         if alarm["cause"] not in _WITHOUT_DATA:
             alarm["text"] = None

@@ -49,7 +49,7 @@ def shown_to(user: User, method: str, group: str, result: Any) -> Any:
         return status_without_data(result)
     if method == "overview" and not user.reads_all:
         alarms = [msgspec.structs.replace(alarm, text=_HIDDEN) for alarm in result.alarms]
-        return msgspec.structs.replace(result, alarms=alarms)
+        return msgspec.structs.replace(result.without_keys(), alarms=alarms)
     return result
 
 

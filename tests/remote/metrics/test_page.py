@@ -4,8 +4,11 @@ import asyncio
 import json
 import re
 import socket
+import subprocess
+import sys
 import threading
 from contextlib import ExitStack, closing
+from dataclasses import dataclass
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -64,6 +67,45 @@ def test_the_page_has_a_past_and_no_values(tmp_path: Path, monkeypatch: pytest.M
             lambda: "callback-failed" in (text := get(at, "/status.json")[1]) and text, "the alarm is shown"
         )
         assert "private" not in seen
+
+
+@dataclass
+class Login:
+    until: float
+
+
+class Logins(paxos.Replicated):
+    logins: paxos.Table[str, Login]
+    ends = paxos.Expiry("logins", "until", then="release")
+
+    def release(self, token: str, login: Login) -> None:
+        raise RuntimeError
+
+    @paxos.command
+    def log_in(self, token: str) -> None:
+        self.logins[token] = Login(self.paxos.steady)
+
+
+def test_only_a_reader_sees_the_key_of_a_row_that_is_set_aside(tmp_path):
+    at, serve, users = book(1)[1], book(1)[1], tmp_path / "users.acl"
+    users.write_text("user default on nopass ~* +@all\nuser monitor on >secret ~* +paxos.status\n")
+    options = {
+        "state_machine": Logins,
+        "kinds": {"logins": Logins},
+        "serve": serve,
+        "access": paxos.Access(acl_file=users),
+    }
+    with paxos.SyncNode.open(tmp_path / "1", node_id=1, cluster=book(1), metrics=at, mirror=False, **options) as node:
+        for group in node, node.create_group("shop", kind="logins", timeout=DEADLINE):
+            group.execute(Logins.log_in("private"), timeout=DEADLINE)
+        seen = wait_until(lambda: (now := facts(at))["groups"] and len(now["problems"]) > 1 and now, "both rows")
+        assert "expiring rows" in str(seen)
+        assert "private" not in str(seen)
+        (password := tmp_path / "password").write_text("secret")
+        status = [sys.executable, "-m", "paxos", "status", "--json", "--at", serve]
+        for user, may_see in ([], True), (["--user", "monitor", "--password-file", password], False):
+            shown = subprocess.run([*status, *user], capture_output=True, text=True, check=False).stdout
+            assert ("expiring rows" in shown, "private" in shown) == (True, may_see)
 
 
 def test_the_files_are_there_while_the_node_starts() -> None:
