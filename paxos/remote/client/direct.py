@@ -172,21 +172,22 @@ class Direct:
         """The same as :func:`writes.execute`."""
         if monotonic() < self._shared_until:
             return False
-        write = LoneWrite(self._link, done, *arguments)
-        if (call := write.call()) is None:
-            return False
+        write, line = LoneWrite(self._link, done, *arguments), None
         try:
-            if (line := self._claim(call)) is None:
+            if (call := write.call()) is None or (line := self._claim(call)) is None:
                 write.close()
                 return False
             answer = line.exchange(call)
-        except BaseException:  # after Ctrl-C the link finds out the outcome, because later writes wait for it (rule 97)
-            done.cancel()
-            self._resume(call, call.end, call.lost("the caller was interrupted"))
+            self._release(line)
+            if answer is not _NO_ANSWER and not write.ends_with(answer):
+                self._resume(call, call.end, answer)
+        except BaseException:  # Ctrl-C. Later writes wait until this one is closed (rule 97)
+            if line is None:  # nothing was sent
+                write.close()
+            elif call is not None and not done.done():  # the link finds out the outcome
+                done.cancel()
+                self._resume(call, call.end, call.lost("the caller was interrupted"))
             raise
-        self._release(line)
-        if answer is not _NO_ANSWER and not write.ends_with(answer):
-            self._resume(call, call.end, answer)
         return True
 
     def _claim(self, call: Call) -> Line | None:

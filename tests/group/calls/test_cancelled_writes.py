@@ -1,6 +1,7 @@
 """A cancelled write comes before the later writes of its node or client, or never (rule 97)."""
 
 import asyncio
+import contextlib
 import signal
 import sys
 import threading
@@ -296,3 +297,24 @@ def test_a_write_that_is_interrupted_before_its_thread_waits_is_cancelled(at_cli
         finally:
             sys.setprofile(None)
             machine.go.set()
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+def test_a_client_still_writes_after_ctrl_c_at_any_point(tmp_path):
+    def interrupt(frame, event, _):
+        nonlocal left
+        if event == "call" and (left := left - 1) == 0:
+            raise KeyboardInterrupt
+
+    at, options = f"unix:{tmp_path}/s", {"cluster": book(1), "state_machine": Diary, "mirror": False}
+    with paxos.SyncNode.open(tmp_path / "1", node_id=1, serve=at, **options), paxos.connect_sync(at) as client:
+        for point in range(1, 30):
+            for _ in range(40):  # the client then has a direct connection
+                client.execute(Diary.add(""), timeout=DEADLINE)
+            left, command = point, Diary.add("interrupted")
+            with contextlib.suppress(KeyboardInterrupt):
+                sys.setprofile(interrupt)
+                client.execute(command, timeout=DEADLINE)
+                sys.setprofile(None)
+            client.execute(Diary.add("last"), timeout=DEADLINE)
+            assert client.read(Diary.text()).endswith("last")
