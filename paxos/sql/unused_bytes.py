@@ -10,7 +10,7 @@ import struct
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Final
 
-from paxos.errors import NotAvailable, StorageError
+from paxos.errors import NotAvailable, StorageError, ValueTooLarge
 from paxos.group.tasks.runner import Tasks
 from paxos.sql import protocol as p
 from paxos.sql.page_store import PageReader
@@ -31,20 +31,38 @@ async def clear(
 ) -> None:
     """``pin`` returns the base and a reader of the present state. The lock stays held, since a commit can move unused bytes."""
     with contextlib.closing(pin()[1]) as reader:
-        _check_size(reader.pages[2])  # the caller retries, so a refusal under the lock would keep all writers out
+        _check_size(reader.pages[2])  # the caller retries, and each attempt with the lock would delay the writers
     take = p.Take(_OWNER_ID, _LEASE_SECONDS, name="paxos admin purge").encode()
     while p.read_lock(await propose(take)).holder != _OWNER_ID:
         await tasks.sleep(_PAUSE_SECONDS)
-    base, reader = pin()
+    try:
+        await _overwrite(*pin(), tasks, propose)
+    except Exception:  # the writers get their turn before the next attempt
+        await propose(p.Leave(_OWNER_ID).encode())
+        raise
+    await propose(p.Leave(_OWNER_ID).encode())
+
+
+async def _overwrite(
+    base: bytes, reader: PageReader, tasks: Tasks, propose: Callable[[bytes], Awaitable[bytes]]
+) -> None:
     with contextlib.closing(reader):
         batches = _batches(lambda number: reader.read(reader.pages, number - 1, 1), size := reader.pages[2])
-        while (changes := await tasks.run(lambda: next(batches, None))) is not None:
-            write = p.Write(_OWNER_ID, base, p.pack(changes) + p.pack_summary(["purge"]), size, True)
-            outcome, lock = p.read_written(await propose(write.encode()))
-            if outcome is not p.WriteOutcome.DONE:
-                raise NotAvailable(f"its free pages could not be cleared: {outcome.name}")
-            base = lock.base
-    await propose(p.Leave(_OWNER_ID).encode())
+        while (batch := await tasks.run(lambda: next(batches, None))) is not None:
+            parts = [batch]
+            while parts:
+                changes = parts.pop()
+                write = p.Write(_OWNER_ID, base, p.pack(changes) + p.pack_summary(["purge"]), size, True)
+                try:
+                    outcome, lock = p.read_written(await propose(write.encode()))
+                except ValueTooLarge:  # the node has a small max_value
+                    if not (half := len(changes) // 2):
+                        raise
+                    parts += changes[half:], changes[:half]
+                    continue
+                if outcome is not p.WriteOutcome.DONE:
+                    raise NotAvailable(f"its free pages could not be cleared: {outcome.name}")
+                base = lock.base
 
 
 def _check_size(pages: int) -> None:

@@ -246,6 +246,18 @@ def test_a_database_that_is_too_large_still_takes_writes(tmp_path, monkeypatch):
         nodes[1].admin.purge(timeout=DEADLINE)
 
 
+def test_a_database_is_purged_in_values_below_max_value(tmp_path):
+    with running(tmp_path, 1, max_value=1 << 18) as nodes:
+        nodes[1].create_group("db", kind="sql", timeout=DEADLINE)
+        with nodes.sql() as db:
+            db.executescript("pragma secure_delete = off; create table t (x)")
+            for _ in range(20):
+                db.execute("insert into t values (randomblob(100000) || ?)", [secret("row")])
+            db.execute("delete from t")
+        nodes[1].admin.purge(timeout=DEADLINE)
+        assert secrets_in(tmp_path) == set()
+
+
 def test_an_observer_purges_too(tmp_path: Path) -> None:
     with running(tmp_path, 1) as nodes:
         group = nodes[1].create_group("kept", kind="shop", timeout=DEADLINE)
