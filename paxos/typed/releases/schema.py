@@ -35,7 +35,6 @@ from paxos.group.system.recorded_schemas import VARIANT_MARK, RecordedSchemas, o
 from paxos.machine.statemachine import StateMachine
 from paxos.node.cluster.extension import ClusterHost
 from paxos.typed.codec.annotations import Annotations
-from paxos.typed.codec.caching import cached
 from paxos.typed.codec.classes import EXTRA, describe, is_foreign, tuple_fields, type_name
 from paxos.typed.codec.hints import is_typed_dict
 from paxos.typed.codec.texts import exact
@@ -328,12 +327,13 @@ def _without_dropped_names(names: Names, union: Names) -> Names:
 def schema_of(machines: Mapping[int, StateMachine]) -> Schema | None:
     """Returns the schema of these state machines, or None if none has a typed class."""
     owners = tuple((id_, owner) for id_ in sorted(machines) if (owner := machines[id_].commands_of) is not None)
-    return _cached_schema(owners) if owners else None
+    if not owners:
+        return None
+    return _schemas.get(owners) or _schemas.setdefault(owners, Schema(dict(owners)))
 
 
-@cached
-def _cached_schema(owners: tuple[tuple[int, type], ...]) -> Schema:
-    return Schema(dict(owners))
+#: Callers compare schemas by identity. So if two threads make the same one, both must get the first.
+_schemas: Final[dict[tuple[tuple[int, type], ...], Schema]] = {}
 
 
 # -- the checksum. A change of these texts gives each schema another one, so all recorded schemas would count as other releases
