@@ -36,6 +36,8 @@ CREDIT_NS: Final = 100_000_000
 ANSWER_NS: Final = 75_000
 _TURN_SECONDS: Final = 0.02  # the pause of watches that have used up their share
 _TICK_SECONDS: Final = 1.0
+#: A query runs again after so many ticks in any case, because it may read a clock in a way that nobody has noticed.
+_MOST_IDLE_TICKS: Final = 60
 _LEADERLESS_SECONDS: Final = 0.5  # for which polls wait at a node that follows no leader
 _WAITS: Final = object()
 
@@ -106,7 +108,7 @@ class _Watch:
         self.owner, self.query = owner, query
         self.polls: dict[_Poll, None] = {}
         self.outcome: bytes | None = None  # it may be large, so it stays only until the next tick
-        self.digest, self.run_ns = b"", 0
+        self.digest, self.run_ns, self.idle_ticks = b"", 0, 0
         self.is_current = self.reads_context = self.is_used = self.is_due = False
 
     def cost_ns(self) -> int:
@@ -118,6 +120,7 @@ class _Watch:
             begun = (now := self.owner.group.engine.now)()
             self.outcome, self.reads_context = self.owner.queries.run(self, self.query)
             self.is_current, self.digest, self.run_ns = True, answer_digest(self.outcome or b""), now() - begun
+            self.idle_ticks = 0
         return self.outcome
 
     def outdate(self) -> None:
@@ -199,9 +202,10 @@ class _MachineWatches(Feed):
                 if poll.ticks_left <= 0 or poll.done() or poll.is_unwanted():
                     del watch.polls[poll]
                     poll.set_result(None)
+            watch.idle_ticks += 1
             if not (watch.polls or watch.is_used):
                 watch.end()
-            elif watch.reads_context:
+            elif watch.reads_context or watch.idle_ticks >= _MOST_IDLE_TICKS:
                 watch.outdate()
             watch.outcome, watch.is_used = None, bool(watch.polls)
         if self.watches and not self.closed:

@@ -61,8 +61,8 @@ WATCHES: Final[tuple[Mutant, ...]] = (
         "watch-ignores-the-time",
         "102: a query that has read the time runs again only after a write",
         "node/watches.py:_tick",
-        "elif watch.reads_context:",
-        "elif False:",
+        "elif watch.reads_context or ",
+        "elif ",
         hunt=_TEST + "test_a_query_that_reads_the_time_changes_without_a_write",
     ),
     Mutant(

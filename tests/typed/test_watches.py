@@ -2,6 +2,8 @@
 
 import asyncio
 import contextlib
+import functools
+import itertools
 import random
 import time
 from collections import Counter
@@ -168,7 +170,7 @@ async def test_a_watch_yields_the_present_answer_and_each_different_one(sim: Sim
     await tables.change((await tables.get("items", 7)).to_update(colour=5))
     await asyncio.sleep(0.2)
     assert screen.answers == [1, 2, None, 1, 5]
-    assert RUNS["colour", 7] == 5
+    assert RUNS["colour", 7] == 5 + 2  # and once in each idle minute
 
 
 @at_nodes_and_clients
@@ -222,6 +224,9 @@ def is_over(sale):
     return datetime.now(UTC).timestamp() > sale.time
 
 
+utc_now, HIDDEN_CLOCK = functools.partial(datetime.now, UTC), itertools.count()
+
+
 class Sales(Shop):
     @query
     def by_property(self) -> bool:
@@ -237,12 +242,21 @@ class Sales(Shop):
         return all(is_over(sale) for sale in [Sale(0)])
 
     @query
+    def by_alias(self) -> bool:
+        RUNS["by_alias",] += 1
+        return utc_now().year > 2000
+
+    @query
+    def by_hidden_clock(self) -> int:
+        return next(HIDDEN_CLOCK)
+
+    @query
     def without_clock(self) -> float:
         RUNS["without_clock",] += 1
         return Sale(0).time
 
 
-@pytest.mark.parametrize("name", ["by_property", "by_function", "without_clock"])
+@pytest.mark.parametrize("name", ["by_property", "by_function", "by_alias", "without_clock"])
 def test_a_query_that_reads_the_clock_of_its_machine_runs_again(name):
     async def story():
         async with sim.node(1).watch(getattr(Sales, name)()) as watch:
@@ -252,6 +266,16 @@ def test_a_query_that_reads_the_clock_of_its_machine_runs_again(name):
             await asyncio.sleep(20)
         await screen.task
         assert RUNS[name,] == 0 if name == "without_clock" else 18 <= RUNS[name,] <= 22
+
+    with SimCluster(Sales, seed=1) as sim:
+        sim.run(story())
+
+
+def test_a_clock_that_nobody_notices_still_moves_the_answer():
+    async def story():
+        async with sim.node(1).watch(Sales.by_hidden_clock()) as watch:
+            first = await anext(watch)
+            assert await asyncio.wait_for(anext(watch), 65) > first
 
     with SimCluster(Sales, seed=1) as sim:
         sim.run(story())
