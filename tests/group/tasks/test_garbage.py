@@ -55,7 +55,7 @@ def test_a_frozen_cycle_is_freed_when_the_objects_have_doubled(monkeypatch: pyte
         assert (left() is None) == freed
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.usefixtures("freezing")
 def test_a_dropped_group_is_freed_despite_a_checkpoint_and_an_early_collection(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story() -> None:
