@@ -70,6 +70,7 @@ class Eligibility:
     """The schema of this node in one group. Use it on the applying thread only. Any thread may read the public attributes."""
 
     __slots__ = (
+        "__weakref__",
         "_catch_up_target",
         "_cluster_refusal",
         "_eligible_at",

@@ -6,6 +6,7 @@ queries.
 """
 
 import struct
+import weakref
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -75,7 +76,8 @@ class AppliedState(Sections, StateMachine):
 
     def on_unreadable(self, call: Callable[[], object]) -> None:
         """Sets the callback for write sets that assign attributes, and leave one of them unreadable."""
-        self._on_unreadable = call
+        method = weakref.WeakMethod(call)  # otherwise the registry of objects would keep a dropped group in memory
+        self._on_unreadable = lambda: (alive := method()) and alive()
 
     def why_unreadable(self) -> str:
         """Names an attribute that the object cannot read on this machine, or returns ""."""
