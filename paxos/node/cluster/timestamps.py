@@ -9,6 +9,7 @@ a new *version* of a state machine's rules into force. An idle group needs one f
 
 import itertools
 import logging
+import weakref
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final, NamedTuple, Protocol
 
@@ -209,10 +210,11 @@ class Timestamps:
         at = self._tasks.now() + int(seconds * 1e9)
         if at < self._timers.get(group.id, at + 1):
             self._timers[group.id] = at
-            self._tasks.background.later(seconds, lambda: self._stamp_if_due(group, at))
+            alive = weakref.ref(group)  # the timer may outlast a dropped group by an hour
+            self._tasks.background.later(seconds, lambda: self._stamp_if_due(alive(), at))
 
-    def _stamp_if_due(self, group: GroupRuntime, timer: int) -> None:
-        if group.closed or self._timers.get(group.id) != timer:
+    def _stamp_if_due(self, group: GroupRuntime | None, timer: int) -> None:
+        if group is None or group.closed or self._timers.get(group.id) != timer:
             return  # an earlier timer has replaced this one
         del self._timers[group.id]
         left = self._seconds_until_needed(group)
