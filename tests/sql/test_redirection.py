@@ -172,7 +172,8 @@ def test_a_database_is_made_only_on_request(site: Site, redirect: Redirect, capf
 
 PROGRAM = """
 import multiprocessing, os, signal, subprocess, sys
-assert not {"paxos", "sqlite3", "json"} & sys.modules.keys()
+assert not {"paxos", "sqlite3"} & sys.modules.keys()
+assert "json" not in sys.modules or __name__ != "__main__"  # multiprocessing imports it in a spawned child
 from sqlite3 import connect
 import sitecustomize
 
