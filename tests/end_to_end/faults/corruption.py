@@ -310,6 +310,8 @@ def kind_of(name: str) -> str:
         return "spare"
     if name == COPY:
         return "members"
+    if name.startswith("founded-"):
+        return "first format"
     return "manifest" if name.endswith(".manifest") else "checkpoint data" if name.endswith(".data") else "other"
 
 

@@ -59,7 +59,8 @@ def test_with_others_it_gets_well() -> None:
         "base",
         "starts",
     }
-    assert {row["file"] for row in report["counts"]} == {"segment", "spare", "manifest", "checkpoint data", "members"}
+    files = {"segment", "spare", "manifest", "checkpoint data", "members", "first format"}
+    assert {row["file"] for row in report["counts"]} == files
     assert {row["what"] for row in report["counts"]} > set(report["types"])
     assert set(verdicts(report, "segment")) == {corruption.ASIDE, corruption.ANEW, corruption.CUT}
     assert set(verdicts(report, "spare")) == {corruption.UNTOUCHED}
