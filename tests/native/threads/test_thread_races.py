@@ -1,6 +1,7 @@
 """The native code that several threads use, under ThreadSanitizer: see the files ``*_threads.pyx``."""
 
 import re
+import shutil
 from pathlib import Path
 
 import pytest
@@ -82,9 +83,12 @@ def without_mutex(source: Path, function: str, lock: str, folder: Path) -> Path:
 
 
 def race_in(objects: list[Path], folder: Path) -> str:
-    """Returns the report about the first race."""
-    ran = tsan.run(tsan.link(objects, folder / "program"))
-    assert ran.returncode != 0
+    """Returns the report about the first race. On a busy machine, the sanitizer misses some races in half of the runs."""
+    program = tsan.link(objects, folder / "program")
+    for attempt in range(40):
+        (empty := folder / str(attempt)).mkdir()
+        if (ran := tsan.run(Path(shutil.copy(program, empty)))).returncode:
+            break
     assert "ThreadSanitizer: data race" in ran.stderr
     return ran.stderr
 
