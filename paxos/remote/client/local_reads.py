@@ -101,6 +101,7 @@ class LocalReads(LocalReadPath):
         self.link, self.loop, self.clock = link, None if is_blocking else link.loop, CallClock(_later)
         self.groups, self.counts = {}, {}
         self._dial_at: dict[str, float] = {}  # by address: the earliest time to look for a node there again
+        self._attaching = 0  # readers that are being made
 
     def _soon(self, call: Callable[[], object]) -> None:
         with suppress(RuntimeError):  # another thread has closed the loop
@@ -123,10 +124,12 @@ class LocalReads(LocalReadPath):
         return [reader.socket for group in list(self.groups.values()) for reader in group.readers]
 
     async def _add_reader(self, group: MappedGroup) -> None:
-        count = len(group.readers)
+        count, is_full = len(group.readers), len(self.sockets()) + self._attaching >= MOST_READER_COUNT
+        self._attaching += 1
         try:
-            group.reason = "not_mapped" if len(self.sockets()) >= MOST_READER_COUNT else await self._attach(group)
+            group.reason = "not_mapped" if is_full else await self._attach(group)
         finally:
+            self._attaching -= 1
             group.pause = 0 if len(group.readers) > count else min(max(2 * group.pause, TICK_SECONDS), IDLE_SECONDS)
             group.misses, group.retry_at = 0, self.link.loop.time() + group.pause
 

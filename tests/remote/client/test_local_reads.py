@@ -217,6 +217,20 @@ def test_tables_and_recipes_are_local_in_each_group(scene: Scene) -> None:
     assert list(scene.client.read(Words.all_keys())) == []
 
 
+def test_groups_that_become_busy_together_keep_the_limit_of_mappings(nodes, monkeypatch):
+    async def main():
+        async with paxos.connect(nodes.address(1), timeout=DEADLINE) as client:
+            groups = [await client.create_group(f"busy-{at}", kind="words", timeout=DEADLINE) for at in range(6)]
+            rounds = 0
+            while rounds < 50:
+                found = await asyncio.gather(*[group.read(Words.process(), timeout=DEADLINE) for group in groups])
+                assert found.count(os.getpid()) <= 2
+                rounds += found.count(os.getpid()) == 2
+
+    monkeypatch.setattr(local_reads, "MOST_READER_COUNT", 2)
+    asyncio.run(main())
+
+
 def test_a_scan_shows_one_version(scene: Scene) -> None:
     rows = {f"{number:04}": Word(number) for number in range(2500)}
 
