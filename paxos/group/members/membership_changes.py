@@ -55,6 +55,8 @@ from paxos.native.engine._node_engine import GroupEngine
 POLL_SECONDS: Final = 0.05
 #: Seconds until a node resends an unanswered request, or resubmits a change that is not chosen yet to the engine.
 RESEND_SECONDS: Final = 0.25
+#: Within so many seconds, a proposal is chosen and applied, or a leader without a majority has stepped down.
+DECIDED_SECONDS: Final = 2.0
 SECOND: Final = 1_000_000_000
 #: Maximum number of unfinished requests made at this node. Further requests are refused. A leader also stores at most
 #: this many requests. It ignores further requests from other nodes, and these nodes send them again.
@@ -85,6 +87,7 @@ class _AcceptedRequest:
     change: MembershipChange
     deadline: int
     seen: bool  # whether the node to be removed is known to have been a member
+    undecided_until: int  # until then, a step that this request has proposed may still be chosen
 
 
 class _LeaderView(NamedTuple):
@@ -338,7 +341,7 @@ class MembershipChanges:
         """Registers a new or retried request from ``node``."""
         earlier = self._accepted.get((node, number))
         self._accepted[node, number] = _AcceptedRequest(
-            change, deadline, seen or (earlier is not None and earlier.seen)
+            change, deadline, seen or (earlier is not None and earlier.seen), earlier.undecided_until if earlier else 0
         )
         self._changed.notify()
         if self._carrying_out is None or self._carrying_out.done():
@@ -393,10 +396,12 @@ class MembershipChanges:
         try:
             wanted = validate_change(table, change, ClusterView(self._addresses, view.reached, request.seen, removed))
         except ChangeRefused as error:
-            # The cluster finishes a drain by itself if it can. So a removal is refused only after that has ended.
-            if not (change.removes and self._groups.is_leaving(change.node_id, 0)):
+            # A refused change must not happen later. And the cluster finishes a drain by itself if it can.
+            is_draining = change.removes and self._groups.is_leaving(change.node_id, 0)
+            if not is_draining and self._engine.now() >= request.undecided_until:
                 self._answer(node, ChangeDenied(number, str(error).encode()))
             return None
+        request.undecided_until = self._peers.deadline(DECIDED_SECONDS, exchanges=4)
 
         if wanted is None:  # the table contains the change
             if replaces_in_steps:
