@@ -194,6 +194,7 @@ def test_a_bad_file_is_not_imported(site: Site, sql: Sql, tmp_path: Path) -> Non
     with closing(plain(file)) as source:
         (value,) = source.execute("select a from t where rowid = 9").fetchone()
     good = file.read_bytes()
+    value = b"\x09\x03\x87\x74" + value  # with its rowid and header, because the index may have left unused copies
     for data, words in [
         (b"some text" * 100, "not a database"),
         (b"", "no tables"),

@@ -448,15 +448,15 @@ def memory_for(box: Box, data: bytes) -> int:
 
 @pytest.mark.parametrize("name", ["a wrong type", *long_cases("backtracking", "ranges", *HOSTILE), *nightly(*LONG)])
 def test_four_times_the_bytes_cost_at_most_six_times_as_much(name: str) -> None:
-    """Other work on the machine can only add processor time. So the test repeats until the lowest times meet the goal.
+    """Other work on the machine can only add processor time. So the test repeats until one round meets the goal.
 
     A quadratic cost never meets it. The small allowances cover caches and free lists.
     """
     box, short, long = Box(), CALLS[name](4096), CALLS[name](4 * 4096)
-    low, high = min(seconds_for(box, short) for _ in range(3)), seconds_for(box, long)
-    for _ in range(30):
-        if high > 6 * low + 1e-4:
-            high = min(high, seconds_for(box, long))
+    for _ in range(30):  # both anew in each round, because the speed of the machine changes
+        low, high = min(seconds_for(box, short) for _ in range(3)), seconds_for(box, long)
+        if high <= 6 * low + 1e-4:
+            break
     assert high <= 6 * low + 1e-4
     assert memory_for(box, long) <= 6 * memory_for(box, short) + (64 << 10)
 
