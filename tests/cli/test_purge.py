@@ -246,6 +246,20 @@ def test_a_database_that_is_too_large_still_takes_writes(tmp_path, monkeypatch):
         nodes[1].admin.purge(timeout=DEADLINE)
 
 
+def test_a_database_takes_writes_while_its_purge_fails(tmp_path, monkeypatch):
+    monkeypatch.setattr("paxos.sql.unused_bytes._unused", lambda read, size: 1 / 0)
+    with running(tmp_path, 1) as nodes:
+        nodes[1].create_group("db", kind="sql", timeout=DEADLINE)
+        with nodes.sql() as db:
+            db.execute("create table t (x)")
+            while "by zero" not in complaint(1, "admin", "purge", "--at", nodes.at(1), "--timeout", 1):
+                pass
+            db.execute("insert into t values (1)")
+            monkeypatch.undo()
+            nodes[1].admin.purge(timeout=DEADLINE)
+            assert db.execute("select x from t").fetchall() == [(1,)]
+
+
 def test_a_database_is_purged_in_values_below_max_value(tmp_path):
     with running(tmp_path, 1, max_value=1 << 18) as nodes:
         nodes[1].create_group("db", kind="sql", timeout=DEADLINE)
