@@ -371,10 +371,11 @@ class Group(Unpicklable):
         """Yields the present answer of a query, and then each different one: ``async for answer in group.watch(query)``.
 
         It may skip answers, but never the last one. No answer comes from an older state than a linearizable read at the start
-        of its wait. So it shows your own writes, and never goes back. A client fails over to its next node by itself.
+        of its wait. So it shows your own writes, and goes back only after a restore. A client fails over by itself.
 
         The node runs the query again when a write changes a key or a range that it has read. A query that has read the time
-        also runs once a second. Equal watches at a node share their runs, and yield most of its thread to calls.
+        also runs once a second, and any other once a minute. Equal watches at a node share their runs, and yield most of its
+        thread to calls.
 
         If the query raises an exception, so does the iteration, as :meth:`read` does at a client. That counts as an answer: if
         you go on with the same watch, it waits for a different one. For the other errors, also see :meth:`read`.

@@ -90,7 +90,7 @@ def limit_calls(root: StateMachine, clock: CallClock) -> None:
 def use_contexts(root: StateMachine, contexts: CallContexts, hook_failed: Any) -> None:
     """Lets the calls of a typed state machine run in the contexts of its node. Does nothing for a state machine of bytes."""
     if root.commands_of is not None:
-        # `hook_failed` is a method of a part of the group. A registry that kept it would keep `root`, and so its own entry.
+        # The reference is weak, because the registry would otherwise keep a dropped group in memory.
         books, method = bookkeeping_of(root), weakref.WeakMethod(hook_failed)
         books.transaction.contexts = contexts
         books.answerer.hook_failed = lambda *arguments: (report := method()) and report(*arguments)

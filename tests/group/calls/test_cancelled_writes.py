@@ -92,7 +92,7 @@ def test_a_later_write_is_refused_if_its_time_runs_out_first(how: str) -> None:
 
 @everywhere
 def test_a_write_whose_turn_comes_at_its_deadline_is_not_both_refused_and_applied(how):
-    """The calls are too large for one batch, so they go on in new ones. ``play`` compares each outcome with the state."""
+    """The calls take too long for one batch, so they go on in new ones. ``play`` compares each outcome with the state."""
 
     async def story(scene):
         for timeout in range(250, 320, 5):
