@@ -9,7 +9,7 @@ from typing import Any, BinaryIO, Concatenate
 from paxos.api.backend import GroupCalls, NodeCalls, Unpicklable
 from paxos.api.waiting import Waiter, blocking, blocking_iterator, changes, unchanged
 from paxos.config import voter_ids
-from paxos.errors import ConfigError, NotAvailable
+from paxos.errors import ConfigError, NotAvailable, OutcomeUnknown, Refused
 from paxos.group.members.member_table import ChangeKind, Members, MembershipChange
 from paxos.group.members.placement import RebalancePlan
 from paxos.group.system.group_names import FIND_GROUP_SECONDS, checked_name
@@ -403,13 +403,17 @@ class Admin(_Admin):
         that is restored after the count keeps its values. You may repeat the call with the same items.
 
         :raises ChangeRefused: a deployment or another drop has changed the classes of a kind since the count. Count again.
-        :raises OutcomeUnknown, NotAvailable: a group has not answered within ``timeout``.
+        :raises NotAvailable: the drop could not be recorded within ``timeout``, so nothing is deleted.
+        :raises OutcomeUnknown: the drop may be recorded, but a group has not answered within ``timeout``.
         """
         if not isinstance(data, list | tuple) or not all(isinstance(each, UnusedData) for each in data):
             raise ConfigError(f"data={data!r:.80} must be a list with items of admin.unused_data()")
         await self._ask(self._node.rpcs.drop_data, timeout, tickets=[each.ticket for each in data])
-        while await self._ask(self._node.rpcs.tables_left, timeout):
-            pass
+        try:
+            while await self._ask(self._node.rpcs.tables_left, timeout):
+                pass
+        except Refused as error:
+            raise OutcomeUnknown(f"the drop is recorded, and goes on by itself: {error}") from error
 
     async def purge(self, *, timeout: float = 60.0) -> list[str]:
         """Makes all members delete the log, the checkpoints, the events and the results from before now. Writes go on.
@@ -422,7 +426,8 @@ class Admin(_Admin):
         :raises ChangeRefused: a state machine has no ``snapshot`` and ``restore``, so it needs its whole log. Or the main
             state machine has failed at this node.
         :raises VersionRefused: call :meth:`upgrade` first.
-        :raises OutcomeUnknown, NotAvailable: the call timed out. The message names the members that have not purged, and why.
+        :raises NotAvailable: the order could not be recorded in time, so nothing is deleted.
+        :raises OutcomeUnknown: the purge may have begun. The message names the members that have not purged, and why.
         """
         archives: list[str] = await self._ask(self._node.rpcs.purge, timeout)
         return archives

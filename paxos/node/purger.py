@@ -16,7 +16,16 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from paxos.errors import ChangeRefused, OutcomeUnknown, VersionRefused, error_text, group_title, listed, printable
+from paxos.errors import (
+    ChangeRefused,
+    OutcomeUnknown,
+    Refused,
+    VersionRefused,
+    error_text,
+    group_title,
+    listed,
+    printable,
+)
 from paxos.group.checkpoints.checkpoint_manager import UNABLE
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.records import EMPTY, Forget, Purge
@@ -81,12 +90,19 @@ class Purger:
         members, rows = first.members.present().version, table.rows.copy()
         order = Purge(first.applier.table_applied + 1, table.newest)
         await commit(first, self._tasks, order.encode(), Retry(deadline / 1e9), repeatable=True)
-        answers = await self._await_members(AskPurged(order.number), timeout)
-        # A node that gets a group after its own purge may fetch old data from a slower node. Then all purge again.
-        await catch_up(first, self._tasks, self._tasks.now() + nanoseconds(timeout))
-        has_moves = any(table.rows.get(id_, row).placement != row.placement for id_, row in rows.items())
-        if has_moves or first.members.present().version != members or (is_first and any(it.again for it in answers)):
-            return await self.purge(timeout, is_first=False)
+        try:
+            answers = await self._await_members(AskPurged(order.number), timeout)
+            # A node that gets a group after its own purge may fetch old data from a slower node. Then all purge again.
+            await catch_up(first, self._tasks, self._tasks.now() + nanoseconds(timeout))
+            has_moves = any(table.rows.get(id_, row).placement != row.placement for id_, row in rows.items())
+            if (
+                has_moves
+                or first.members.present().version != members
+                or (is_first and any(it.again for it in answers))
+            ):
+                return await self.purge(timeout, is_first=False)
+        except Refused as error:
+            raise OutcomeUnknown(f"the purge has begun, but may not be complete. Repeat it: {error}") from error
         return sorted({printable(answer.archive) for answer in answers if answer.archive})
 
     async def _await_members(self, question: AskPurged, timeout: float) -> list[Purged]:

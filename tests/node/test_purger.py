@@ -76,6 +76,25 @@ def test_a_purge_waits_for_the_archive() -> None:
         sim.run(main())
 
 
+def test_a_purge_that_has_begun_is_never_called_refused() -> None:
+    async def main() -> None:
+        await sim.node(1).execute(Vault.add(1))
+        await sim.sleep(3)
+        archive_fails(sim, 1, 2, 3)
+        await sim.node(1).execute(Vault.add(2))
+        purge = asyncio.create_task(sim.node(2).admin.purge())
+        await sim.sleep(5)
+        await sim.node(2).close()
+        with pytest.raises(paxos.OutcomeUnknown):
+            await purge
+        archive_fails(sim)
+        await sim.sleep(60)
+        assert secrets_at(sim, 1) == set()
+
+    with cluster(archive="/archive") as sim:
+        sim.run(main())
+
+
 def test_a_slow_node_has_no_old_marks_in_a_checkpoint_that_others_may_fetch() -> None:
     async def main() -> None:
         node = sim.node(1)

@@ -11,7 +11,16 @@ from typing import Final
 
 import msgspec
 
-from paxos.errors import ChangeRefused, ConfigError, NotAvailable, PaxosError, group_title, kind_title
+from paxos.errors import (
+    ChangeRefused,
+    ConfigError,
+    NotAvailable,
+    OutcomeUnknown,
+    PaxosError,
+    Refused,
+    group_title,
+    kind_title,
+)
 from paxos.group.system.recorded_schemas import NO_SCHEMAS, RecordedSchemas
 from paxos.group.system.records import Drop, DropNames
 from paxos.group.tasks.completion import FOREVER_NS
@@ -124,9 +133,16 @@ class DataDrops:
         return found
 
     async def drop(self, tickets: Sequence[bytes], timeout: float) -> None:
-        for kind, of_kind in by_kind(tickets).items():
-            while record := await self._next_record(kind, of_kind, timeout):
-                await self._host.commit(record.encode(), timeout)
+        has_begun = False
+        try:
+            for kind, of_kind in by_kind(tickets).items():
+                while record := await self._next_record(kind, of_kind, timeout):
+                    await self._host.commit(record.encode(), timeout)
+                    has_begun = True
+        except Refused as error:
+            if has_begun and not isinstance(error, ChangeRefused):  # this one names the data that stay
+                raise OutcomeUnknown(f"the drop may be recorded. Repeat it: {error}") from error
+            raise
 
     async def _next_record(self, kind: str, tickets: list[DropTicket], timeout: float) -> DropNames | None:
         """Returns None if all drops are recorded. A ticket comes from a caller, so its name needs a check, too."""

@@ -187,6 +187,36 @@ def test_a_deployment_after_the_count_refuses_the_drop() -> None:
     Shops().play(story)
 
 
+def test_a_drop_that_is_recorded_is_never_called_refused() -> None:
+    async def story(sim: Shops) -> None:
+        await sim.roll(Retired)
+        found = await sim.node(1).admin.unused_data()
+        await sim.crash(3)
+        await sim.sleep(10)
+        with pytest.raises(paxos.OutcomeUnknown, match="no leader answers for group 'far'"):
+            await sim.node(1).admin.drop_data(found, timeout=3)
+        assert secrets(sim.node(2), "") == 0
+
+    Shops().play(story)
+
+
+@pytest.mark.parametrize("delay", [0, 0.001, 0.002, 0.004, 0.008, 0.016])
+def test_a_drop_that_is_cut_off_is_refused_only_if_nothing_is_deleted(delay: float) -> None:
+    async def story(sim: Shops) -> None:
+        await sim.roll(Retired)
+        admin = sim.node(1).admin
+        drop = asyncio.create_task(admin.drop_data(await admin.unused_data(), timeout=3))
+        await sim.sleep(delay)
+        sim.partition([1], [2, 3])
+        with pytest.raises((paxos.NotAvailable, paxos.OutcomeUnknown)) as raised:
+            await drop
+        sim.heal()
+        await sim.sleep(20)
+        assert raised.type is paxos.OutcomeUnknown or secrets(sim.node(2), "") == ROWS + 2
+
+    Shops().play(story)
+
+
 def test_a_late_group_drops_before_the_name_is_used_again() -> None:
     request = Eligibility._request_schema_step
 
