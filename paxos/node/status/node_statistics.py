@@ -31,7 +31,7 @@ class GroupSnapshot:
         self.lag = max(self.reported_chosen - self.applied, 0)
         self.leads = group.leadership.leader_id == group.node_id
         self.has_leader = group.leadership.settled
-        self.failed = group.error is not None
+        self.failed, self.hangs = group.error is not None, group.state.hangs
         self.outside = group.state.outside is not None
         self.needs_checkpoint = group.state.needs_checkpoint
         self.limits = group.alarms.limits

@@ -109,7 +109,7 @@ _required: WeakKeyDictionary[NodeRuntime, str] = WeakKeyDictionary()
 
 
 def _is_awaited(group: GroupSnapshot) -> bool:
-    if group.failed or group.outside:
+    if group.failed or group.hangs or group.outside:
         return False
     try:
         return not group.has_leader or bool(_why_not_ready(group))
@@ -121,6 +121,8 @@ def _why_not_ready(group: GroupSnapshot) -> str:
     status = group.engine_status()
     if group.failed:
         return "this node has stopped applying values: see the alarm in its log"
+    if group.hangs:
+        return "the state machine has been blocked for longer than stuck_limit"
     if status.disk_full:
         return "the log cannot grow: the disk is full, or too many files are open"
     if not status.bootstrapped:

@@ -75,6 +75,24 @@ def test_a_blocked_event_loop_is_reported(tmp_path: Path, at: str) -> None:
     asyncio.run(main())
 
 
+def test_a_node_is_not_ready_while_its_state_machine_hangs_on_its_own_thread(tmp_path: Path, at: str) -> None:
+    class Hanging(paxos.StateMachine):
+        own_thread = True
+
+        def apply(self, instance: int, value: bytes) -> None:
+            free.wait(DEADLINE)
+
+    free = threading.Event()
+    with paxos.SyncNode.open(tmp_path, **arguments(at, state_machine=Hanging, stuck_limit=0.5, mirror=False)) as node:
+        node.wait_ready(DEADLINE)
+        with pytest.raises(paxos.PaxosError):
+            node.propose(b"x", timeout=1)
+        wait_until(lambda: "state machine" in get(at, "/readyz")[1], "the node is not ready")
+        wait_until(lambda: get(at, "/healthz") == OK, "the other threads work")
+        free.set()
+        wait_until(lambda: get(at, "/readyz") == OK, "the node is ready again")
+
+
 def test_an_open_that_fails_leaves_nothing(tmp_path: Path, at: str) -> None:
     with (
         socket.create_server(parse_address(at)),
