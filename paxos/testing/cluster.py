@@ -14,6 +14,7 @@ write set is *void*, and has no effect, unless it is applied to its *base*, the 
 
 import logging
 import random
+import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -677,7 +678,7 @@ class Cluster:
         first_values, first_results = history[instance]
         if values != first_values:
             raise Diverged(name, instance, f"values {values!r} on node {machine.node}, {first_values!r} before")
-        if results != first_results:
+        if results != first_results and _looks(results) != _looks(first_results):
             raise Diverged(name, instance, f"results {results!r} on node {machine.node}, {first_results!r} before")
 
     def compare_write_set(
@@ -825,3 +826,8 @@ class Cluster:
             status = replica.status(group)
             states.add((status.chosen, status.chain, side.applied + 1, side.applier.chain or 0))
         return len(states) == 1 and all(chosen == applied for chosen, _, applied, _ in states)
+
+
+def _looks(results: Sequence[object]) -> str:
+    """Compares the results that equal only themselves, such as exceptions."""
+    return re.sub(r" at 0x[0-9a-f]+>", ">", repr(results))

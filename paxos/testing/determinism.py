@@ -16,6 +16,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing
+from decimal import Decimal
 from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
@@ -68,13 +69,15 @@ class UnsupportedResult(TypeError):
 def canonical(value: object) -> str:
     """Converts a value to text. Equal values give the same text in every process.
 
-    Supports None, bool, int, float, str, bytes, and lists, tuples and dicts of them. The order of the items in a dict
-    does not matter. Sets are not supported, because their order differs between processes. Raises UnsupportedResult for
-    all other types.
+    Supports None, bool, int, float, Decimal, str, bytes, and lists, tuples, dicts and exceptions of them. The order of the
+    items in a dict does not matter. Sets are not supported, because their order differs between processes. Raises
+    UnsupportedResult for all other types.
     """
     cls = type(value)
-    if value is None or cls in (bool, int, float, str, bytes):
+    if value is None or cls in (bool, int, float, Decimal, str, bytes):
         return repr(value)
+    if isinstance(value, BaseException):
+        return cls.__qualname__ + canonical(value.args)
     if isinstance(value, bytearray | memoryview):
         return repr(bytes(value))
     if isinstance(value, list | tuple):
@@ -84,7 +87,8 @@ def canonical(value: object) -> str:
         return "{" + ", ".join(sorted(f"{canonical(key)}: {canonical(item)}" for key, item in value.items())) + "}"
     raise UnsupportedResult(
         f"a result of type {cls.__qualname__} cannot be compared between processes; results and digests "
-        "may be None, bool, int, float, str, bytes, and lists, tuples and dicts of them (of a set make a sorted list)"
+        "may be None, bool, int, float, Decimal, str, bytes, and lists, tuples, dicts and exceptions of them (of a set make "
+        "a sorted list)"
     )
 
 

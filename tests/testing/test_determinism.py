@@ -5,6 +5,7 @@ import random
 import subprocess
 import sys
 from collections.abc import Callable, Sequence
+from decimal import Decimal
 from pathlib import Path
 from typing import Any
 from unittest.mock import ANY
@@ -128,13 +129,13 @@ def test_an_equal_exception_on_all_replicas_is_not_a_difference() -> None:
 
 
 def test_results_have_a_unique_text_or_are_refused() -> None:
-    atoms = [1, True, 1.0, "1", b"1", None, (1, 2), (2, 1)]
+    atoms = [1, True, 1.0, "1", b"1", None, (1, 2), (2, 1), Decimal(1), KeyError(1), KeyError(2), OSError(1)]
     values = [each for atom in atoms for each in (atom, [atom], (atom,), {atom: 0}, {0: [atom, {}]})]
     assert len({*map(canonical, [*values, [1, 2], [2, 1]])}) == len(values) + 2
     assert canonical({"a": b"a", "b": values}) == canonical({"b": values, "a": bytearray(b"a")})
     with pytest.raises(UnsupportedResult, match=r"a result of type set cannot be compared .* sorted list"):
         check_determinism(Sets, NAMES)
-    for value in ({1}, frozenset(), object(), ValueError(), [1, {2}], {"a": {1}}):
+    for value in ({1}, frozenset(), object(), ValueError({1}), [1, {2}], {"a": {1}}):
         with pytest.raises(UnsupportedResult):
             canonical(value)
 

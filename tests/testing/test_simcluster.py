@@ -14,7 +14,7 @@ from handles import leads
 from model_checking._sim_access import log_bytes
 from paxos.config import Options
 from paxos.errors import ConfigError, CorruptLog, NodeClosed, NotAvailable, OutcomeUnknown, ValueTooLarge
-from paxos.testing import NotEnded, NotSimulated, SimCluster, simcluster
+from paxos.testing import Diverged, NotEnded, NotSimulated, SimCluster, simcluster
 from paxos.testing.simbackground import hang_while
 from paxos.testing.simcluster import schedule_for
 from ports import free_ports
@@ -50,6 +50,31 @@ def test_the_simulation_runs_real_nodes(sim_cluster: MakeSimCluster) -> None:
         assert cluster.values == 11
 
     cluster.run(story())
+
+
+@pytest.mark.parametrize("make", [lambda: ValueError("bad"), lambda: [object()], lambda: float("nan")])
+def test_results_that_equal_only_themselves_are_no_divergence(sim_cluster: MakeSimCluster, make: Callable) -> None:
+    class Machine(paxos.StateMachine):
+        def apply(self, instance: int, value: bytes) -> object:
+            return make()
+
+    cluster = sim_cluster(Machine)
+    assert type(cluster.run(cluster.propose(b"x"))) is type(make())
+    cluster.run(cluster.settle())
+
+
+def test_errors_with_different_texts_are_a_divergence() -> None:
+    class Machine(paxos.StateMachine):
+        def apply(self, instance: int, value: bytes) -> object:
+            return ValueError(next(numbers))
+
+    async def main() -> None:
+        await cluster.propose(b"x")
+        await cluster.settle()
+
+    numbers = iter(range(100))
+    with pytest.raises(Diverged, match="ValueError"), SimCluster(Machine, seed=1) as cluster:
+        cluster.run(main())
 
 
 def test_a_crashed_node_can_be_started_again(sim_cluster: MakeSimCluster) -> None:
