@@ -205,7 +205,9 @@ cdef class Shape:
             found = (<Shape?>choice).check(value, depth, walk)
             if found is None:
                 return None
-            if found.path and (deepest is None or len(found.path) > len(deepest.path)):
+            if walk.left < 0 or (depth == MOST_LEVELS and not isinstance(value, str)):
+                deepest = found     # a limit is the cause, and not the type
+            elif found.path and (deepest is None or len(found.path) > len(deepest.path)):
                 deepest = found
         return deepest if deepest is not None else SchemaViolation(value, self.text)
 

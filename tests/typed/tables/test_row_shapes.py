@@ -280,3 +280,14 @@ def test_a_row_may_have_cycles_but_no_endless_depth() -> None:
     refuses(shop := shop_of(Knot, knots[0]), lambda rows: setattr(rows[3], "size", ""), ".others[0].size is the str")
     with pytest.raises(TypeError, match="must be nested less deeply"):
         shop.rows[3] = functools.reduce(lambda inner, _: Knot([inner]), range(600), Knot())
+
+
+@dataclass
+class Link:
+    rest: Link | None = None
+
+
+def test_a_chain_that_is_too_long_is_not_called_a_wrong_type() -> None:
+    shop = shop_of(Link, Link())
+    with pytest.raises(TypeError, match="must be nested less deeply"):
+        shop.rows[3] = functools.reduce(lambda inner, _: Link(inner), range(600), Link())
