@@ -239,8 +239,8 @@ class Divergence:
         if self._heal:
             return "restart this node: it then sets its log aside, and fetches everything from the other nodes"
         return (
-            "open this node again with the option self_repair=True: it then moves its log to quarantine/, and fetches "
-            "everything from the other nodes"
+            "open this node again with the option self_repair=True, and restart it when this alarm returns: it then moves its "
+            "log to quarantine/, and fetches everything from the other nodes"
         )
 
     def _in_the_minority(self, instance: int) -> None:
