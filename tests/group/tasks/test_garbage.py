@@ -11,7 +11,7 @@ from paxos import cli
 from paxos.group.calls.slow_calls import SlowCalls
 from paxos.group.tasks import garbage
 from paxos.native.engine._meter import Meter
-from paxos.recipes import Counter
+from paxos.recipes import Counter, Lock
 from paxos.testing import SimCluster
 
 
@@ -75,6 +75,23 @@ def test_a_dropped_group_is_freed_despite_a_checkpoint_and_an_early_collection(m
 
     monkeypatch.setattr(garbage, "CLEAN_UP_SECONDS", 1e9)
     with SimCluster(Counter, kinds={"k": Counter}, seed=1) as sim:
+        sim.run(story())
+
+
+@pytest.mark.slow
+def test_a_dropped_group_is_freed_although_its_timer_is_far_away() -> None:
+    async def story() -> None:
+        handle = await sim.node(1).create_group("a", kind="k", voters=[1])
+        await handle.execute(Lock.acquire("lock", b"claim", 86_400))
+        await sim.sleep(3)
+        left = weakref.ref(handle._calls.group)
+        await sim.node(1).drop_group("a")
+        del handle
+        await sim.sleep(20)
+        gc.collect()
+        assert left() is None
+
+    with SimCluster(Counter, kinds={"k": Lock}, seed=1) as sim:
         sim.run(story())
 
 

@@ -3,7 +3,9 @@
 import asyncio
 import contextlib
 import shutil
+import threading
 from collections.abc import Callable, Coroutine
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
@@ -810,3 +812,26 @@ def test_a_forgotten_state_machine_names_the_setting(tmp_path: Path) -> None:
         node.execute(Shop.add(1), timeout=DEADLINE)
     with pytest.raises(paxos.SchemaDiffers, match="setting state_machine="):
         paxos.SyncNode.open(tmp_path, kinds={"raw": Raw}, **given).close()
+
+
+def test_threads_open_nodes_with_a_new_class_at_the_same_time(tmp_path: Path) -> None:
+    class Visits(paxos.Replicated):
+        count: int = 0
+
+        @paxos.command
+        def add(self) -> int:
+            self.count += 1
+            return self.count
+
+    def make_together(self: Schema, owners: Any, make: Any = Schema.__init__) -> None:
+        both.wait(DEADLINE)
+        make(self, owners)
+
+    def use(name: str) -> int:
+        options = {"node_id": 1, "cluster": book(1), "kinds": {"visits": Visits}, "mirror": False}
+        with paxos.SyncNode.open(tmp_path / name, **options) as node:
+            return node.create_group("a", kind="visits", timeout=DEADLINE).execute(Visits.add(), timeout=DEADLINE)
+
+    both = threading.Barrier(2)
+    with mock.patch.object(Schema, "__init__", make_together), ThreadPoolExecutor(2) as threads:
+        assert list(threads.map(use, "ab")) == [1, 1]
