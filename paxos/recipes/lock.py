@@ -353,7 +353,7 @@ class Lock(Recipe):
         Lock.acquire(name, b"", lease)  # checks the arguments
         if not (is_number(wait) and wait >= 0):
             raise ConfigError(f"wait={wait!r:.80} must be a number of seconds, at least 0. math.inf means no limit")
-        terms = _Terms(cls, group, machine, timeout, name, lease=lease, wait=wait if wait < 1e9 else math.inf)
+        terms = _Terms(Lock, group, machine, timeout, name, lease=lease, wait=wait if wait < 1e9 else math.inf)
         return AsyncLock(terms) if isinstance(group, Group) else SyncLock(terms)
 
 
@@ -365,12 +365,12 @@ class _Terms(Callee[Lock]):
     wait: float
 
 
-class _Claim(Handle[Lock]):
+class _Claim(Handle):
     """One attempt to get a lock, from its first command to its release. ``user`` is its task or thread, if that is certain."""
 
     def __init__(self, terms: _Terms, user: object) -> None:
         timeout = min(terms.timeout, max(terms.wait, MIN_TIMEOUT_SECONDS))
-        super().__init__(Callee(terms.machine_class, terms.group, terms.machine, timeout))
+        super().__init__(Callee(Lock, terms.group, terms.machine, timeout))
         self._terms, self._id = terms, b""
         self._number, self._asked = 0, 0.0  # the number of the last `acquire`, and a time before it was sent
         self._unsure = False  # whether an `acquire` may still be in flight
@@ -436,7 +436,7 @@ class _Claim(Handle[Lock]):
         terms = self._terms
         until = self._now() + terms.wait
         while (token := await self._acquire(until)) is None:
-            missed = terms.machine_class.grant(terms.name, self._id)
+            missed = Lock.grant(terms.name, self._id)
             if not terms.wait or (news := await subscriber.wait(_TOPICS, self._id, missed, None, until)) is None:
                 raise await self._busy()
             grant = news.value if isinstance(news, Event) else news
@@ -457,8 +457,7 @@ class _Claim(Handle[Lock]):
         give_up = now() + timeout
         while now() < give_up:
             self._number, self._asked = self._number + 1, now()
-            process = self._runner.process()
-            call = terms.machine_class.acquire(terms.name, self._id, terms.lease, terms.wait > 0, self._number, process)
+            call = Lock.acquire(terms.name, self._id, terms.lease, terms.wait > 0, self._number, self._runner.process())
             self._unsure = True
             try:
                 token = await self._execute(call, timeout=timeout)
@@ -477,7 +476,7 @@ class _Claim(Handle[Lock]):
     async def _busy(self) -> LockBusy:
         terms = self._terms
         text = f"the lock {terms.name!r:.80} did not become free within wait={terms.wait!r} seconds"
-        ask = terms.machine_class._paxos_holder_process(terms.name)
+        ask = Lock._paxos_holder_process(terms.name)
         try:  # a stale read needs no majority
             holder = await self._runner.result(
                 self._group.read(ask, consistency="stale", timeout=HOLDER_QUERY_SECONDS, machine=self._machine)
@@ -499,7 +498,7 @@ class _Claim(Handle[Lock]):
             return None
         timeout = renewal_timeout(lease, max(self.sure - asked, 0))
         try:
-            renewed = await self._execute(self._machine_class.renew(self._terms.name, self.token), timeout=timeout)
+            renewed = await self._execute(Lock.renew(self._terms.name, self.token), timeout=timeout)
         except PaxosError as error:  # if no attempt succeeds, the claim expires at the time `sure`
             self._trouble = error
             return self._until_renewal(asked)
@@ -538,9 +537,7 @@ class _Claim(Handle[Lock]):
 
     async def _send_release(self, timeout: float) -> int | None:
         self.has_left = True
-        token = await self._execute(
-            self._machine_class.release(self._terms.name, self._id, self._unsure), timeout=timeout
-        )
+        token = await self._execute(Lock.release(self._terms.name, self._id, self._unsure), timeout=timeout)
         self._is_released = True
         self._renewals.stop()
         return token

@@ -715,20 +715,3 @@ def test_a_block_that_blocks_the_event_loop_gets_lock_lost(tmp_path: Path) -> No
                             time.sleep(0.02)
 
     asyncio.run(main())
-
-
-def test_a_subclass_takes_the_lock_of_its_own_state_machine() -> None:
-    class Payroll(Lock):
-        paid: int = 0
-
-    async def story() -> None:
-        node, tokens = world.node(1), list[int]()
-        async with Payroll.on(node, "a", lease=1) as token:
-            waiter = asyncio.create_task(hold(Payroll.on(world.node(2), "a"), 0, tokens))
-            await world.sleep(3)
-            assert [await node.read(cls.holder("a")) for cls in (Payroll, Lock)] == [token, None]
-        await waiter
-        assert (tokens, await node.read(Payroll.holder("a"))) == ([token + 1], None)
-
-    with SimCluster({0: Lock, 1: Payroll}, seed=1) as world:
-        world.run(story())
