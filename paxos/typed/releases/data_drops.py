@@ -133,14 +133,16 @@ class DataDrops:
         return found
 
     async def drop(self, tickets: Sequence[bytes], timeout: float) -> None:
-        has_begun = False
+        kinds, has_begun = by_kind(tickets), False
+        for kind in [*kinds][1:]:  # refuses before anything is dropped
+            await self._next_record(kind, kinds[kind], timeout)
         try:
-            for kind, of_kind in by_kind(tickets).items():
+            for kind, of_kind in kinds.items():
                 while record := await self._next_record(kind, of_kind, timeout):
                     await self._host.commit(record.encode(), timeout)
                     has_begun = True
         except Refused as error:
-            if has_begun and not isinstance(error, ChangeRefused):  # this one names the data that stay
+            if has_begun:
                 raise OutcomeUnknown(f"the drop may be recorded. Repeat it: {error}") from error
             raise
 

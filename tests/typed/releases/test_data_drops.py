@@ -187,6 +187,19 @@ def test_a_deployment_after_the_count_refuses_the_drop() -> None:
     Shops().play(story)
 
 
+def test_a_refusal_for_one_kind_drops_nothing_of_another() -> None:
+    async def story(sim: Shops) -> None:
+        await sim.roll(Retired)
+        found = await sim.node(1).admin.unused_data()
+        await roll(sim, Retired, kinds={"shop": Shop}, nodes=[3])
+        with pytest.raises(paxos.ChangeRefused, match="Count them again"):
+            await sim.node(1).admin.drop_data(found)
+        await sim.sleep(10)
+        assert secrets(sim.node(2), "") == ROWS + 2
+
+    Shops().play(story)
+
+
 def test_a_drop_that_is_recorded_is_never_called_refused() -> None:
     async def story(sim: Shops) -> None:
         await sim.roll(Retired)
