@@ -12,9 +12,10 @@ only the leader runs commands, and logs their changes as a *write set*. So those
 write set is *void*, and has no effect, unless it is applied to its *base*, the state from which it was computed.
 """
 
+import io
 import logging
+import pickle
 import random
-import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -678,7 +679,7 @@ class Cluster:
         first_values, first_results = history[instance]
         if values != first_values:
             raise Diverged(name, instance, f"values {values!r} on node {machine.node}, {first_values!r} before")
-        if results != first_results and _looks(results) != _looks(first_results):
+        if results != first_results and _contents(results) != _contents(first_results):
             raise Diverged(name, instance, f"results {results!r} on node {machine.node}, {first_results!r} before")
 
     def compare_write_set(
@@ -828,6 +829,17 @@ class Cluster:
         return len(states) == 1 and all(chosen == applied for chosen, _, applied, _ in states)
 
 
-def _looks(results: Sequence[object]) -> str:
-    """Compares the results that equal only themselves, such as exceptions."""
-    return re.sub(r" at 0x[0-9a-f]+>", ">", repr(results))
+class _Flattener(pickle.Pickler):
+    def persistent_id(self, value: object) -> int | None:
+        return id(value) if isinstance(value, type) else None  # a class in a function has no name to import
+
+
+def _contents(results: Sequence[object]) -> object:
+    """Makes results comparable that equal only themselves, such as exceptions."""
+    flattener = _Flattener(file := io.BytesIO())
+    flattener.fast = True  # so it does not matter which parts are the same object
+    try:
+        flattener.dump(results)
+    except pickle.PicklingError, TypeError, ValueError, RecursionError:
+        return results
+    return file.getvalue()

@@ -63,17 +63,29 @@ def test_results_that_equal_only_themselves_are_no_divergence(sim_cluster: MakeS
     cluster.run(cluster.settle())
 
 
-def test_errors_with_different_texts_are_a_divergence() -> None:
+class Short(Exception):
+    def __init__(self, missing: object) -> None:
+        super().__init__()
+        self.missing = missing
+
+
+class Opaque:
+    def __init__(self, number: int) -> None:
+        self.number = number
+
+
+@pytest.mark.parametrize("make", [ValueError, Short, Opaque, lambda number: Short(lambda: number)])
+def test_results_with_different_contents_are_a_divergence(make: Callable) -> None:
     class Machine(paxos.StateMachine):
         def apply(self, instance: int, value: bytes) -> object:
-            return ValueError(next(numbers))
+            return make(next(numbers))
 
     async def main() -> None:
         await cluster.propose(b"x")
         await cluster.settle()
 
     numbers = iter(range(100))
-    with pytest.raises(Diverged, match="ValueError"), SimCluster(Machine, seed=1) as cluster:
+    with pytest.raises(Diverged, match="results"), SimCluster(Machine, seed=1) as cluster:
         cluster.run(main())
 
 
