@@ -285,9 +285,9 @@ class Router:
         return False
 
     async def _look_behind(self, old: NodeConnection, is_silent: bool) -> None:
-        """Dials the address again. The home moves if another node answers, or if only the old connection is silent."""
+        """Dials the given address again. The home moves if another node answers, or if only the old connection is silent."""
         heard_at = old.heard_at
-        if (new := await self._dialer.reach(old.address)) is None:
+        if (new := await self._dialer.reach(self._dialer.addresses[0])) is None:
             return
         if is_silent and new.node_id == old.node_id:  # a node that was merely busy answers on both connections
             await asyncio.sleep(HAND_OVER_SECONDS + new.round_trip)
