@@ -210,7 +210,7 @@ if not TYPE_CHECKING:  # if a type checker saw this function, it would accept an
             return found
         if name == "__version__":
             return importlib.import_module(f"{__name__}.node.release").__version__
-        if name in ("alarm", "config", "errors", "sql", "status"):
+        if name in ("alarm", "config", "errors", "metrics", "sql", "status"):
             return importlib.import_module(f"{__name__}.{name}")
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 
