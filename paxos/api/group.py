@@ -672,10 +672,8 @@ class _ReadMany[**P](Protocol):
     ) -> tuple[list[Any], str]: ...
 
 
-class _Watch(Protocol):
-    def __call__[R](
-        self, query: Query[R], *, timeout: float = 30.0, machine: int | None = None
-    ) -> SyncQueryWatch[R]: ...
+class _Watch[**P](Protocol):
+    def __call__[R](self, query: Query[R], *args: P.args, **kwargs: P.kwargs) -> SyncQueryWatch[R]: ...
 
 
 def _write[**P](method: Callable[Concatenate[Any, Any, P], Awaitable[Any]]) -> _Write[P]:
@@ -692,6 +690,10 @@ def _read[**P](method: Callable[Concatenate[Any, Any, P], Awaitable[Any]]) -> _R
 
 def _read_many[**P](method: Callable[Concatenate[Any, Any, P], Awaitable[Any]]) -> _ReadMany[P]:
     return cast("_ReadMany[P]", blocking(method))
+
+
+def _watch[**P](method: Callable[Concatenate[Any, Any, P], object]) -> _Watch[P]:
+    return cast("_Watch[P]", method)
 
 
 def _subscribe[**P](
@@ -739,7 +741,7 @@ class SyncGroup(Unpicklable):
     propose_many = _write_many(Group.propose_many)
     read = _read(Group.read)
     read_many = _read_many(Group.read_many)
-    watch = cast("_Watch", Group.watch)
+    watch = _watch(Group.watch)
     tables = _tables(Group.tables)
     events = _subscribe(Group.events)
     wait_ready = blocking(Group.wait_ready)

@@ -255,8 +255,8 @@ def _describe(derived: Any, method: Any) -> None:
     )
 
 
-def blocking[**P, T](method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Callable[Concatenate[Any, P], T]:
-    """Derives a method for threads from the method for asyncio."""
+def blocking[S, **P, T](method: Callable[Concatenate[S, P], Awaitable[T]]) -> Callable[Concatenate[Any, P], T]:
+    """Derives a method for threads from the method for asyncio. Without ``S``, pyright would lose the V of ``AsyncDict[V]``."""
 
     def derived(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
         return finish(method(self, *args, **kwargs))
