@@ -35,7 +35,9 @@ RESERVE_BYTES, RESERVED_INODES = 8 << 30, 1 << 18
 OUTAGE_SECONDS, PAUSE_SECONDS, WARN_EVERY_SECONDS = 900.0, 2.0, 30.0
 # obstore has one class for most errors, so only their texts tell them apart.
 _TRANSIENT: Final = re.compile(
-    r"status code: (408|429|5(?!01))|<Code>RequestTimeout<|HTTP error: (?!builder)(?!.*kind: InvalidData)", re.DOTALL
+    r"status code: (408|429|5(?!01))|<Code>RequestTimeout<|HTTP error: (?!builder)(?!.*kind: InvalidData)"
+    r"|Content-Range header not present",  # obstore resumes a broken download with a range, which a store may ignore
+    re.DOTALL,
 )
 _NO_CREDENTIALS: Final = re.compile(
     r"/latest/(api/token|meta-data/)|/computeMetadata/|/metadata/identity/|Missing (AccessKeyId|SecretAccessKey)"
