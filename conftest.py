@@ -116,6 +116,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         ("tcp_filters", "tcp_filters", "packet filters on TCP sockets"),
         ("tsan", "tsan", "ThreadSanitizer"),
         ("python315", "python315", "features of Python 3.15"),
+        ("cpython_tests", "cpython_tests", "CPython's own tests"),
     ):
         wanting = [item for item in items if item in marked.get(marker, ())]
         if wanting and (reason := importlib.import_module(module).missing()) is not None:

@@ -237,6 +237,7 @@ def test_features_and_batches_are_published_alone_and_only_if_complete(
 def test_the_operations_run_and_only_a_full_run_is_published(
     tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.delenv("PYTEST_XDIST_WORKER", raising=False)  # it makes pytest-benchmark refuse to measure
     folder = tmp_path_factory.mktemp("o")  # the path of a socket must be short
     done = peers(folder, "--operations", "--scale=0.01")
     assert done.returncode == 0, done.stderr + done.stdout

@@ -1,10 +1,8 @@
 """CPython's own tests of ``sqlite3`` have the same outcomes with replicated databases as with plain files."""
 
-import importlib.util
 import json
 import subprocess
 import sys
-import sysconfig
 from collections import Counter
 from pathlib import Path
 
@@ -13,7 +11,7 @@ import pytest
 from sql_nodes import environment
 from sql_site import Site
 
-pytestmark = pytest.mark.programs
+pytestmark = [pytest.mark.programs, pytest.mark.cpython_tests]
 
 IN_MEMORY = "deserialize is refused, because all later commits would stay in memory"
 #: The tests that pass only with a plain file, with the reasons. A Python need not have all of them.
@@ -35,7 +33,9 @@ if sys.version_info < (3, 15):  # later, these calls are errors
     DEPRECATED = (
         "test_factory.ConnectionFactoryTests.test_connection_factory_as_positional_arg",
         "test_hooks.ProgressTests.test_progress_handler_keyword_args",
+        "test_hooks.ProgressTests.test_set_progress_handler_keyword_args",
         "test_hooks.TraceCallbackTests.test_trace_keyword_args",
+        "test_hooks.TraceCallbackTests.test_set_trace_callback_keyword_args",
         "test_userfunctions.AggregateTests.test_agg_keyword_args",
         "test_userfunctions.FunctionTests.test_func_keyword_args",
         *(f"test_userfunctions.Authorizer{kind}Tests.test_authorizer_keyword_args" for kind in AUTHORIZERS),
@@ -52,9 +52,6 @@ def outcomes(folder: Path, *address: str) -> dict[str, str]:
 
 
 def test_each_difference_is_listed(site: Site, tmp_path: Path) -> None:
-    assert importlib.util.find_spec("test") and importlib.util.find_spec("test.test_sqlite3"), (  # noqa: PT018
-        f"this Python lacks its tests. Debian/Ubuntu: sudo apt-get install libpython{sysconfig.get_python_version()}-testsuite"
-    )
     wanted, found = outcomes(tmp_path / "files"), outcomes(tmp_path / "node", site.address)
     print(f"with files: {Counter(wanted.values())}, with a node: {Counter(found.values())}")
     print("failed with files:", [test for test, outcome in wanted.items() if outcome == "failed"])

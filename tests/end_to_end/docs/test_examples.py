@@ -215,8 +215,8 @@ def test_the_booking_service(
         with machines.open(1, events, Last_Event_ID=last) as stream:
             *_, last = [next_event(stream) for _ in "34"][-1]
             assert [begins_again(each) for each in (last, last[:-1], "?")] == [False, True, True]
-            for seat in range(45):
-                booking = web.Booking.model_construct(seat=f"{seat:100000}", email="ada@example.com")
+            for seat in range(75):
+                booking = web.Booking.model_construct(seat=f"{seat:60000}", email="ada@example.com")
                 client.group("opera").execute(web.Venue.book("aida", booking))
             assert begins_again(last)
             assert any(not begins_again(each["id"]) for each in messages(stream))
