@@ -35,8 +35,8 @@ AS_NODE = "sudo -u paxos paxos {} -c /etc/paxos/node.toml"
 BANK = parse((TOP / "docs/tutorial.md").read_text(), "tutorial.md")[0].code
 #: The second release takes a fee of 1 for each deposit.
 BANK_WITH_FEE = BANK.replace("balance += amount", "balance += amount - 1")
-#: Other programs on the host cause these alerts.
-ALERTS_OF_HOST = "PaxosLowDiskSpace|PaxosSlowDisk"
+#: Other programs on the host cause the first two alerts, and the story's own restarts the third.
+EXPECTED_ALERTS = "PaxosLowDiskSpace|PaxosSlowDisk|PaxosFrequentElections"
 
 
 class Story:
@@ -138,7 +138,7 @@ class Story:
         undo = "sudo systemctl stop paxos; sudo cp node.toml /etc/paxos"
         for edit, reason in {
             "s/^metrics/metrix/": "unknown setting metrix",
-            "s/archive.env/missing.env/": "missing.env: No such file",
+            "s/archive.env/missing.env/": "credentials of the archive cannot be read",
             "s/0.0.0.0:7201/10.0.0.77:7201/": "10.0.0.77:7201",
         }.items():
             self.first.run(f"sudo sed -i '{edit}' /etc/paxos/node.toml")
@@ -238,7 +238,9 @@ class Story:
     def end(self) -> None:
         self.first.run(block("sudo -u paxos paxos inspect verify --trial -c /etc/paxos/node.toml\n"))
         until(lambda: len(prometheus("paxos_ready == 1")) == 3, "Prometheus sees three ready nodes")
-        until(lambda: not prometheus(f'ALERTS{{alertstate="firing", alertname!~"{ALERTS_OF_HOST}"}}'), "no alert fires")
+        until(
+            lambda: not prometheus(f'ALERTS{{alertstate="firing", alertname!~"{EXPECTED_ALERTS}"}}'), "no alert fires"
+        )
         self.check_journals()
         assert [str(each) for each in blocks.ALL if each.reason == blocks.MARK and each not in blocks.used] == []
 
