@@ -13,14 +13,14 @@ from functools import partial
 from typing import Any, Final
 
 import paxos
-from disk_machines import Tidy
-from erased import files_below, secret, secrets_among
 from paxos.errors import PaxosError, ResultNotKept
 from paxos.testing.cluster import Violation
 from paxos.testing.faults import GROUPS, Fault
 from paxos.testing.simcluster import SimCluster
 from paxos.testing.simlinks import Links
 from simulation.callers import FIRST, SERVED_WITHIN_SECONDS, Caller, Callers, CallersCluster
+from support.disk_machines import Tidy
+from support.erased import files_below, secret, secrets_among
 
 __all__ = ["Purges", "PurgesCluster", "Vault", "secrets_at"]
 
