@@ -26,6 +26,8 @@ from pathlib import Path
 __all__ = ["CAUGHT", "main"]
 
 CAUGHT = 10  # Python itself never ends with this status
+#: As in the Makefile. A search for plugins would take longer than most of these tests.
+_PLUGINS = "xdist", "timeout", "random_order", "hypothesispytest", "paxos.testing.plugin"
 
 #: The errors of a mutant whose replacement no longer fits the code around it. Any test fails then, so this is no catch.
 _OUTDATED = re.compile(
@@ -135,7 +137,8 @@ def _generated_scopes(load: str) -> int:
 def _test(name: str) -> int:
     tests = Path(__file__).resolve().parent.parent
     # The longest tests run too seldom to guard a rule, so they may not catch a mutant.
-    options = ["-q", "--exitfirst", "-m", "not nightly", "-p", "no:cacheprovider"]
+    options = ["-q", "--exitfirst", "-m", "not nightly", "-p", "no:cacheprovider", "--disable-plugin-autoload"]
+    options += [f"-p{plugin}" for plugin in _PLUGINS]
     command = [sys.executable, "-m", "pytest", *options, str(tests / name)]
     run = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
     if run.returncode not in (0, 1):  # the test has neither passed nor failed
