@@ -95,11 +95,8 @@ class Purger:
             # A node that gets a group after its own purge may fetch old data from a slower node. Then all purge again.
             await catch_up(first, self._tasks, self._tasks.now() + nanoseconds(timeout))
             has_moves = any(table.rows.get(id_, row).placement != row.placement for id_, row in rows.items())
-            if (
-                has_moves
-                or first.members.present().version != members
-                or (is_first and any(it.again for it in answers))
-            ):
+            has_old_marks = is_first and any(it.again for it in answers)
+            if has_moves or has_old_marks or first.members.present().version != members:
                 return await self.purge(timeout, is_first=False)
         except Refused as error:
             raise OutcomeUnknown(f"the purge has begun, but may not be complete. Repeat it: {error}") from error

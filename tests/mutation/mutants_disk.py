@@ -30,7 +30,7 @@ DISK: Final[tuple[Mutant, ...]] = (
         "57: a group with two stored states deletes marks that no checkpoint replaces",
         "group/system/marked_machines.py:_commit",
         "min(self._oldest_needed, mark.instance)",
-        "mark.instance if self._replays_from_checkpoint else min(self._oldest_needed, mark.instance)",
+        "mark.instance if self.replays_from_checkpoint else min(self._oldest_needed, mark.instance)",
     ),
     _files(
         "state-of-another-group-is-used",
