@@ -188,8 +188,11 @@ def test_few_seeds_of_a_mixed_campaign_have_zones() -> None:
 @pytest.mark.long
 @pytest.mark.nightly
 def test_groups_that_have_moved_serve_without_any_one_zone() -> None:
-    outcome = run(Plan(workload="zones", seconds=6, groups=None, links=None, archive=True), 12)
-    assert outcome.violation is None
+    for seed in range(13, 33):  # each change of the code may change which seeds have both
+        outcome = run(Plan(workload="zones", seconds=6, groups=None, links=None, archive=True), seed)
+        assert outcome.violation is None, f"seed {seed}"
+        if outcome.operations["zones: moves away and back"] and outcome.operations["restores"]:
+            break
     assert outcome.operations["zones: losses checked"] == 3
     assert outcome.operations["zones: moves away and back"]
     assert outcome.operations["restores"]
