@@ -831,7 +831,13 @@ class Cluster:
 
 class _Flattener(pickle.Pickler):
     def persistent_id(self, value: object) -> int | None:
-        return id(value) if isinstance(value, type) else None  # a class in a function has no name to import
+        """A class in a function has no name to import, and a sentinel has no contents."""
+        return id(value) if isinstance(value, type) or type(value) is object else None
+
+    def reducer_override(self, value: object) -> Any:
+        """Adds the slots of an exception, which pickle leaves out."""
+        is_error = isinstance(value, BaseException)
+        return (tuple, ([value.__reduce__(), object.__getstate__(value)],)) if is_error else NotImplemented
 
 
 def _contents(results: Sequence[object]) -> object:

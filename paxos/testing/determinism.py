@@ -77,7 +77,7 @@ def canonical(value: object) -> str:
     if value is None or cls in (bool, int, float, Decimal, str, bytes):
         return repr(value)
     if isinstance(value, BaseException):
-        return cls.__qualname__ + canonical((value.args, vars(value)))
+        return cls.__qualname__ + canonical((str(value), value.args, object.__getstate__(value)))
     if isinstance(value, bytearray | memoryview):
         return repr(bytes(value))
     if isinstance(value, list | tuple):

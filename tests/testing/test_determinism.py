@@ -135,6 +135,7 @@ def test_results_have_a_unique_text_or_are_refused() -> None:
     assert canonical({"a": b"a", "b": values}) == canonical({"b": values, "a": bytearray(b"a")})
     (noted := KeyError(1)).missing = 2
     assert canonical(noted) != canonical(KeyError(1))
+    assert canonical(OSError(2, "", "a")) != canonical(OSError(2, "", "b"))
     with pytest.raises(UnsupportedResult, match=r"a result of type set cannot be compared .* sorted list"):
         check_determinism(Sets, NAMES)
     for value in ({1}, frozenset(), object(), ValueError({1}), [1, {2}], {"a": {1}}):

@@ -52,7 +52,7 @@ def test_the_simulation_runs_real_nodes(sim_cluster: MakeSimCluster) -> None:
     cluster.run(story())
 
 
-@pytest.mark.parametrize("make", [lambda: ValueError("bad"), lambda: [object()], lambda: float("nan")])
+@pytest.mark.parametrize("make", [lambda: ValueError("bad"), lambda: [Opaque(1), Short(1)], lambda: float("nan")])
 def test_results_that_equal_only_themselves_are_no_divergence(sim_cluster: MakeSimCluster, make: Callable) -> None:
     class Machine(paxos.StateMachine):
         def apply(self, instance: int, value: bytes) -> object:
@@ -64,6 +64,8 @@ def test_results_that_equal_only_themselves_are_no_divergence(sim_cluster: MakeS
 
 
 class Short(Exception):
+    __slots__ = ("missing",)
+
     def __init__(self, missing: object) -> None:
         super().__init__()
         self.missing = missing
@@ -74,7 +76,7 @@ class Opaque:
         self.number = number
 
 
-@pytest.mark.parametrize("make", [ValueError, Short, Opaque, lambda number: Short(lambda: number)])
+@pytest.mark.parametrize("make", [ValueError, Short, Opaque, lambda number: Short(lambda: number), lambda _: object()])
 def test_results_with_different_contents_are_a_divergence(make: Callable) -> None:
     class Machine(paxos.StateMachine):
         def apply(self, instance: int, value: bytes) -> object:
