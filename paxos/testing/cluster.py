@@ -12,14 +12,12 @@ only the leader runs commands, and logs their changes as a *write set*. So those
 write set is *void*, and has no effect, unless it is applied to its *base*, the state from which it was computed.
 """
 
-import io
 import logging
-import pickle
 import random
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import replace
+from dataclasses import is_dataclass, replace
 from functools import cache, partial
 from pathlib import Path
 from typing import Any, Final, cast
@@ -829,23 +827,16 @@ class Cluster:
         return len(states) == 1 and all(chosen == applied for chosen, _, applied, _ in states)
 
 
-class _Flattener(pickle.Pickler):
-    def persistent_id(self, value: object) -> int | None:
-        """A class in a function has no name to import, and a sentinel has no contents."""
-        return id(value) if isinstance(value, type) or type(value) is object else None
-
-    def reducer_override(self, value: object) -> Any:
-        """Adds the slots of an exception, which pickle leaves out."""
-        is_error = isinstance(value, BaseException)
-        return (tuple, ([value.__reduce__(), object.__getstate__(value)],)) if is_error else NotImplemented
-
-
-def _contents(results: Sequence[object]) -> object:
-    """Makes results comparable that equal only themselves, such as exceptions."""
-    flattener = _Flattener(file := io.BytesIO())
-    flattener.fast = True  # so it does not matter which parts are the same object
-    try:
-        flattener.dump(results)
-    except pickle.PicklingError, TypeError, ValueError, RecursionError:
-        return results
-    return file.getvalue()
+def _contents(value: object) -> object:
+    """Makes results comparable that equal only themselves, such as exceptions. An object without attributes stays itself."""
+    cls = type(value)
+    if isinstance(value, BaseException):
+        return cls, str(value), _contents((value.args, object.__getstate__(value)))
+    if isinstance(value, list | tuple):
+        return cls, [*map(_contents, value)]
+    if isinstance(value, dict):
+        return {key: _contents(item) for key, item in value.items()}
+    if isinstance(value, float):
+        return float, repr(value)  # for NaN
+    has_fields = not callable(value) and (is_dataclass(cls) or cls.__eq__ is object.__eq__)
+    return (cls, _contents(state)) if has_fields and (state := object.__getstate__(value)) else value

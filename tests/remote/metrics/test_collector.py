@@ -333,7 +333,7 @@ async def test_a_node_waits_once_for_its_groups(
     ],
 )
 def test_each_trouble_of_a_group_has_its_verdicts(change: Any, state: str, awaited: bool, reason: str) -> None:
-    fine = dict.fromkeys(["failed", "disk_full", "outside", "needs_checkpoint", "checkpoint_failed"], False)
+    fine = dict.fromkeys(["failed", "hangs", "disk_full", "outside", "needs_checkpoint", "checkpoint_failed"], False)
     group = Mock(**fine | {"lag": MAX_LAG_INSTANCES} | change, engine_status=lambda: group)
     assert (_state(group), _is_awaited(group)) == (state, awaited)
     shows(_why_not_ready(group), reason)
