@@ -76,13 +76,14 @@ def test_a_purge_waits_for_the_archive() -> None:
         sim.run(main())
 
 
-def test_a_purge_that_has_begun_is_never_called_refused() -> None:
+@pytest.mark.parametrize("remote", [False, True])
+def test_a_purge_that_has_begun_is_never_called_refused(remote: bool) -> None:
     async def main() -> None:
         await sim.node(1).execute(Vault.add(1))
         await sim.sleep(3)
         archive_fails(sim, 1, 2, 3)
         await sim.node(1).execute(Vault.add(2))
-        purge = asyncio.create_task(sim.node(2).admin.purge())
+        purge = asyncio.create_task((await sim.connect(2) if remote else sim.node(2)).admin.purge())
         await sim.sleep(5)
         await sim.node(2).close()
         with pytest.raises(paxos.OutcomeUnknown):

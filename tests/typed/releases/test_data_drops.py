@@ -213,11 +213,12 @@ def test_a_drop_that_is_recorded_is_never_called_refused() -> None:
     Shops().play(story)
 
 
+@pytest.mark.parametrize("remote", [False, True])
 @pytest.mark.parametrize("delay", [0, 0.001, 0.002, 0.004, 0.008, 0.016])
-def test_a_drop_that_is_cut_off_is_refused_only_if_nothing_is_deleted(delay: float) -> None:
+def test_a_drop_that_is_cut_off_is_refused_only_if_nothing_is_deleted(delay: float, remote: bool) -> None:
     async def story(sim: Shops) -> None:
         await sim.roll(Retired)
-        admin = sim.node(1).admin
+        admin = (await sim.connect(1) if remote else sim.node(1)).admin
         drop = asyncio.create_task(admin.drop_data(await admin.unused_data(), timeout=3))
         await sim.sleep(delay)
         sim.partition([1], [2, 3])
