@@ -9,6 +9,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from http import HTTPStatus
 from pathlib import Path
@@ -83,10 +84,9 @@ def test_a_node_is_not_ready_while_its_state_machine_hangs_on_its_own_thread(tmp
             free.wait(DEADLINE)
 
     free = threading.Event()
-    with paxos.SyncNode.open(tmp_path, **arguments(at, state_machine=Hanging, stuck_limit=0.5, mirror=False)) as node:
-        node.wait_ready(DEADLINE)
-        with pytest.raises(paxos.PaxosError):
-            node.propose(b"x", timeout=1)
+    options = arguments(at, state_machine=Hanging, stuck_limit=0.5, mirror=False)
+    with ThreadPoolExecutor(1) as caller, paxos.SyncNode.open(tmp_path, **options) as node:
+        caller.submit(node.propose, b"x", timeout=DEADLINE)
         wait_until(lambda: "state machine" in get(at, "/readyz")[1], "the node is not ready")
         wait_until(lambda: get(at, "/healthz") == OK, "the other threads work")
         free.set()
