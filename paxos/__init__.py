@@ -36,6 +36,7 @@ from importlib.machinery import EXTENSION_SUFFIXES
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from paxos import metrics as metrics
     from paxos import sql as sql
     from paxos.alarm import Alarm
     from paxos.api.admin import Admin, SyncAdmin

@@ -286,3 +286,7 @@ def test_sources_that_are_not_built_say_what_to_do(tmp_path: Path) -> None:
         f"ImportError: the sources in {tmp_path} are not built: run `make build` there. To import an "
         "installed paxos instead, run Python in another folder"
     )
+
+
+def test_the_module_for_metrics_loads_at_its_first_use() -> None:
+    assert "paxos.metrics" in loaded_by("import paxos; paxos.metrics.Health")
