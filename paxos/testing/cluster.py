@@ -828,7 +828,7 @@ class Cluster:
 
 
 def _contents(value: object) -> object:
-    """Makes results comparable that equal only themselves, such as exceptions. An object without attributes stays itself."""
+    """Returns what to compare in place of a result. With ``==``, two exceptions with the same contents would differ."""
     cls = type(value)
     if isinstance(value, BaseException):
         return cls, str(value), _contents((value.args, object.__getstate__(value)))
