@@ -231,7 +231,7 @@ class Scene:
         torn = any(finding.level == "torn" for finding in report.findings)
         with heard:
             if not self.victim.start():
-                return self._refused(before)
+                return ("verify disagrees", str(self.victim.error)) if report.good else self._refused(before)
             assert self.victim.handle is not None
             assert self.victim.group is not None
             aside = self.victim.handle.group(0).status().quarantined is not None
