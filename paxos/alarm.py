@@ -81,6 +81,7 @@ _KIND_OF: Final[dict[str, Kind]] = {
     "value-too-large": "bug",  # every log that a node creates can hold a value of the maximum size
     "log-too-long": "checkpoint-failed",
     "time-ahead": "clock-wrong",
+    "timer-paused": "command-failed",
     "checkpoint-corrupt": "data-corrupt",
     "heal-failed": "data-corrupt",
     "log-corrupt": "data-corrupt",
@@ -353,6 +354,9 @@ class Alarms:
     def raised(self) -> list[LastAlarm]:
         """The newest alarm of each cause and group of the node. Any thread may read this."""
         return list(self._raised.copy().values())
+
+    def has_raised(self, cause: str) -> bool:
+        return (cause, self._group) in self._raised
 
     def end(self, cause: str) -> None:
         """Notes that the cause of an alarm is gone, for ``paxos status``. Does nothing if there was no such alarm."""

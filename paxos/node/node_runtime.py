@@ -368,6 +368,7 @@ class NodeRuntime:
                 self.first.guard(self.archiver.step, changed)
             self.survey.sample_log_writes()
             self.survey.check_other_clusters()
+            self.survey.check_pauses(changed)
             self.first.guard(self.survey.capacity.report)
             self._scheduler.start_timed(changed)
             self.first.guard(self._scheduler.start_if_due)  # the log may be long although no values arrive

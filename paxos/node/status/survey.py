@@ -15,9 +15,10 @@ at some time. Many alarms are never ended explicitly, so ``_is_active`` checks w
 the id 0 is the *first group*, which every node runs.
 """
 
+import logging
 import threading
 from collections import Counter, deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final, NamedTuple, get_args
 
@@ -26,7 +27,7 @@ from paxos.errors import NodeClosed, group_title, printable
 from paxos.group.checkpoints.schedule import CheckpointPolicy
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.members.member_table import node_names
-from paxos.group.system.timers import awaits_resume, rows_set_aside
+from paxos.group.system.timers import awaits_resume, how_to_resume, rows_set_aside
 from paxos.group.tasks.messages import MOST_FACTS, AlarmFact, AskFacts, Facts, LinkFact
 from paxos.native.network.connect_failures import OTHER_CLUSTER_CODE
 from paxos.node.certificate_expiry_and_renewal import CertificateAlarms
@@ -168,6 +169,14 @@ class Survey:
             self._first.alarms.end("other-cluster")
         self._foreign = foreign
 
+    def check_pauses(self, changed: Iterable[int]) -> None:
+        """Lets each new leader raise the alarm of a poison timer, because the pause outlasts the process that has reported it."""
+        for group in filter(None, map(self._groups.running.get, changed)):
+            is_news = awaits_resume(group.agreed.pauses) and not group.alarms.has_raised("timer-paused")
+            if is_news and group.leadership.leader_id == self._engine.node_id:
+                text = "a timer, a backfill or an expiring row pauses, because it has ended a process twice. %s"
+                group.alarms.sound("timer-paused", text, how_to_resume(group.name), level=logging.ERROR)
+
     def disk_free(self) -> int:
         """Returns the free bytes on the volume of the data directory."""
         try:
@@ -300,6 +309,8 @@ class Survey:
                 return True
             case "time-ahead":
                 return group.agreed.times.time - self._wall() > FAR_AHEAD_SECONDS / 2 * 1e9
+            case "timer-paused":
+                return awaits_resume(group.agreed.pauses)
             case "majority-lost":
                 return group.state.lost_majority is not None
             case "place-taken" | "removed" | "replaced":

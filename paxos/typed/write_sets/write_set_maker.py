@@ -395,13 +395,13 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
         now, subject = self._engine.now(), what.partition("[")[0]  # without the key of a row
         if now - self._alarmed.get(subject, now - QUIET_NS) < QUIET_NS:
             return
-        self._alarmed[subject] = now
+        self._alarmed[subject], cause = now, "command-failed"
         if what.startswith(HOOK):
             text = f"{what}: {error_text(error)}. The call has gone on without it. Deploy a correction"
         elif instance is None:
             text = f"{what}: {error}. Nothing was changed, and the callers try again"
         elif isinstance(error, ValueBlocked):
-            text = f"{what}: {error}. Commands go on. {how_to_resume(self._host.state.name)}"
+            cause, text = "timer-paused", f"{what}: {error}. Commands go on. {how_to_resume(self._host.state.name)}"
         elif what.startswith("the backfill "):
             text = f"{what}. It soon tries that page again. Correct or delete the row, or deploy a correction"
         else:
@@ -410,6 +410,6 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
                 "may also declare the exception with raises="
             )
         self._alarms.sound(
-            "command-failed", "%s; see `paxos help repair`. This alarm comes at most once in a minute", text,
+            cause, "%s; see `paxos help repair`. This alarm comes at most once in a minute", text,
             level=logging.ERROR, instance=instance, error=error,
         )  # fmt: skip

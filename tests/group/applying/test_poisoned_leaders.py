@@ -10,6 +10,7 @@ import pytest
 import paxos
 from failing import Failing
 from marks import long_cases
+from paxos.alarm import kind_of
 from paxos.node.status.overview import take_overview
 from paxos.recipes import Dict
 
@@ -134,6 +135,10 @@ class Supervised(Failing):
         assert overview is not None
         return " ".join(f"{each.text}. {each.advice}" for each in overview.problems)
 
+    def active_alarms(self) -> set[str]:
+        facts = [replica.runtime.survey.own_facts(0) for replica in self.cluster.replicas]
+        return {kind_of(alarm.cause) for each in facts for alarm in each.alarms if alarm.active}
+
     async def install_all(self, code: Any) -> None:
         for node in range(1, 5):
             await self.install(node, code)
@@ -190,6 +195,32 @@ def test_a_poison_timer_pauses_until_it_is_resumed(place: str, name: str) -> Non
         meet.assert_any_call("wake")
         assert await sim.count_after_a_while() == 104
         assert not await sim.problems()
+
+    sim.play(story)
+
+
+@pytest.mark.parametrize("name", ["", *long_cases("shop")])
+@pytest.mark.parametrize("restarts", [False, True])
+def test_the_alarm_of_a_poison_timer_lasts_as_long_as_its_pause(
+    name: str, restarts: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("paxos.node.status.survey.EVENT_LASTS_NS", 10**9)
+    sim = Supervised(name)
+
+    async def story() -> None:
+        await sim[4].execute(Timed.remind())
+        sim.poison = "wake"
+        await sim.sleep(60)
+        if restarts:
+            sim.alarms.clear()
+            await sim.restart(1, 2, 3, 4)
+            await sim.sleep(10)
+        assert [each.group or "" for each in sim.alarms if each.kind == "command-failed"] == [name]
+        assert "command-failed" in sim.active_alarms()
+        sim.poison = "nowhere"
+        await sim[2].admin.resume()
+        await sim.sleep(1)
+        assert "command-failed" not in sim.active_alarms()
 
     sim.play(story)
 
