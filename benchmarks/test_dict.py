@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from harness import probes, watches
+from harness import dict_watches, probes
 from harness.nodes import NODES, Member, Nodes
 from harness.report import Report
 from paxos.recipes import Dict
@@ -65,12 +65,12 @@ def test_idle_watches(report: Report, tmp_path: Path, tiny: bool) -> None:
         with contextlib.closing(follower.client(serve[follower.node_id]["serve"])) as client:
 
             def used(place: Member, count: int) -> float:
-                place.call(watches.begin, count=count)
+                place.call(dict_watches.begin, count=count)
                 time.sleep(0 if tiny else 4)  # the checksums of earlier writes get their record
                 before = [member.call(probes.usage) for member in (follower, client)]
                 time.sleep(0.02 if tiny else 6)
                 pairs = list(zip(before, [member.call(probes.usage) for member in (follower, client)], strict=True))
-                place.call(watches.end)
+                place.call(dict_watches.end)
                 assert tiny or pairs[0][0]["log_writes"] == pairs[0][1]["log_writes"]
                 return sum((b["cpu"] - a["cpu"]) / (b["at"] - a["at"]) for a, b in pairs)
 
