@@ -1298,7 +1298,9 @@ cdef class Reader:
         return True
 
     cdef object checked_names(self, object value):
-        if self.mode == CALL and type(value) is set:
+        if self.mode == CALL:
+            if not isinstance(value, (set, frozenset)):
+                raise Malformed("the given fields of a model are not a set")
             last = self.hashed[len(self.hashed) - 1] if self.hashed else None
             names = last[2] if last is not None and last[0] is value else value     # the set may wait for its items
             if not all([isinstance(each, str) for each in names]):

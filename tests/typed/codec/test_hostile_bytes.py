@@ -233,6 +233,14 @@ def test_forged_extra_fields_of_a_model_are_not_iterated() -> None:
         paxos.Command.decode(Target, data)
 
 
+@pytest.mark.parametrize("given", ["text", 7, None, ["a"], frozenset([7]), {7}])
+def test_a_model_whose_given_fields_no_row_can_hold_is_refused(given: object) -> None:
+    model = Model.model_construct()
+    object.__setattr__(model, "__pydantic_fields_set__", given)
+    with pytest.raises(paxos.InvalidValue, match="field"):
+        paxos.Command.decode(Target, Target.put(model).data)
+
+
 CYCLE = SHARED + TUPLE + b"\2" + AGAIN + b"\0\0"
 VIEWS = [letter + LIST + b"\1" + CYCLE for letter in (b"k", b"p", b"d")]
 VIEWS += [b"w" + LEAF + b"\x0a" + sized(b"0 fffff 1"), b"i\1", b"k" + LIST + b"\1" + LIST + b"\0"]
