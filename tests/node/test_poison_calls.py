@@ -17,7 +17,7 @@ import pytest
 
 import paxos
 import poison_calls
-from commands import printed, run
+from commands import printed, run, run
 from nodes import book
 from paxos.group.system.records import Check
 from paxos.native.engine._running import CallSlots
@@ -133,8 +133,8 @@ def test_a_poison_timer_pauses_and_status_names_the_way_out(make_cluster: MakeCl
     assert site.until(lambda: site.write("a", "", "after")) == 1
     assert 2 <= len(site.ends) <= 2 * size
     assert how == "segfault" or site.all_say("a timer of Risky in group 'a' has not returned .* ends with status 75")
-    site.until(lambda: site.call(lambda client: client.group("a").read(Risky.ask("")), site.nodes[0]))
-    assert "paxos admin resume --group a" in " ".join(printed(3, "status", "--at", site.nodes[0].serve).split())
+    status = site.until(lambda: (found := run("status", "--at", site.nodes[0].serve)).returncode == 3 and found.stdout)
+    assert "paxos admin resume --group a" in " ".join(status.split())
     plan("short")
     printed(0, "admin", "resume", "--group", "a", "--at", site.nodes[0].serve)
     site.until(lambda: site.call(lambda client: client.group("a").read(Risky.ask(""))) == 101)
