@@ -17,7 +17,7 @@ import pytest
 
 import paxos
 import poison_calls
-from commands import printed, run, run
+from commands import printed, run
 from nodes import book
 from paxos.group.system.records import Check
 from paxos.native.engine._running import CallSlots

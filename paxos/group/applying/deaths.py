@@ -6,7 +6,8 @@ The counts are only hints. Their loss costs more attempts, and they never count 
 Each running call is noted in a memory-mapped file, which survives a crash. The calls that the next process finds there are
 *suspects*. A suspect runs again, alone. If it returns, it is forgotten. If the process dies in it again, it is blocked.
 A call is identified by ``(instance, phase, part, index)``: the phase tells values from timers, the part is usually the id of the
-state machine, and the index is that of the value.
+state machine, and the index is that of the value. For a typed timer, the low 32 bits of the part name the timer, and the others
+the last ``Resume``. So a resume allows new attempts at all nodes, and not only at the leader that has paused the timer.
 """
 
 import mmap
@@ -151,8 +152,9 @@ class _Inquiry(msgspec.Struct):
 
     def check(self, phase: int, part: int) -> None:
         """Raises ValueBlocked before a call that must not run."""
-        if self.suspect.call[1:3] != (phase, part):
+        _, its_phase, its_part, _ = self.suspect.call
+        if (phase, part % 2**32) != (its_phase, its_part % 2**32):
             return
         self.is_met = True
-        if self.suspect.twice:
+        if self.suspect.twice and part == its_part:
             raise ValueBlocked(_WHY % ("this call" if phase == VALUE else "a timer"))

@@ -56,11 +56,13 @@ class Timers:
         context: Context,
         running: RunningCall,
         pauses: TimerPauses,
+        resumed_at: int,
         failed: Callable[[str, BaseException], object],
         now: Callable[[], int],
     ) -> None:
         self._state, self._context, self._failed = state, context, failed
         self._id, self._running, self._now = id_, running, now
+        self._resume_mark = resumed_at % 2**31 << 32  # see group/applying/deaths.py
         # TIMER after a wake() in this write set, because its changes may turn wake_at() into a poison call.
         self._phase = NEXT_WAKE
         timers = enumerate(timers_of(type(state.machine)))
@@ -109,7 +111,7 @@ class Timers:
 
     def _begin(self, name: str, owner: type) -> None:
         """Notes the timer for the next process. Raises ValueBlocked if two processes have died in it."""
-        self._running.begin_timer(self._phase, zlib.crc32(name.encode(), self._id), owner.__name__)
+        self._running.begin_timer(self._phase, self._resume_mark | zlib.crc32(name.encode(), self._id), owner.__name__)
 
     def _due(self, name: str, timer: Timer) -> float:
         if not self._is_paused(name):  # else each write set could wait for the time limit of an endless wake_at()

@@ -225,6 +225,26 @@ def test_the_alarm_of_a_poison_timer_lasts_as_long_as_its_pause(
     sim.play(story)
 
 
+def test_one_resume_is_enough_whichever_node_leads_afterwards() -> None:
+    """Several nodes die twice, but only one of them pauses the timer. The others must not hold the deaths against it later."""
+    sim = Supervised()
+
+    async def story() -> None:
+        await sim[4].execute(Timed.remind())
+        sim.poison = "wake"
+        await sim.sleep(60)
+        assert len(sim.deaths) >= 4
+        sim.poison = "nowhere"
+        await sim[2].admin.resume()
+        for node in 1, 2, 3:
+            await sim.leader().admin.transfer(node)
+            await sim[4].execute(Timed.remind())
+            await sim.sleep(10)
+            assert not await sim.problems()
+
+    sim.play(story)
+
+
 def test_poison_rows_are_set_aside_and_the_others_end() -> None:
     """Rule 103."""
     sim = Supervised()
