@@ -355,8 +355,10 @@ class Alarms:
         """The newest alarm of each cause and group of the node. Any thread may read this."""
         return list(self._raised.copy().values())
 
-    def has_raised(self, cause: str) -> bool:
-        return (cause, self._group) in self._raised
+    def lasts(self, cause: str) -> bool:
+        """Whether this group has raised such an alarm, and has not ended it. A dropped group with its name does not count."""
+        raised = self._raised.get((cause, self._group))
+        return raised is not None and raised.group_id == self._group_id and not raised.ended
 
     def end(self, cause: str) -> None:
         """Notes that the cause of an alarm is gone, for ``paxos status``. Does nothing if there was no such alarm."""

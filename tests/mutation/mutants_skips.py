@@ -184,8 +184,8 @@ SKIPS: Final[tuple[Mutant, ...]] = (
         "deaths-of-commands-counted",
         "64: a node that has died twice in a command runs no more commands",
         "group/applying/deaths.py:count",
-        "call[:2] == (UNLOGGED_INSTANCE, VALUE)",
-        "False",
+        "call[:2] != (UNLOGGED_INSTANCE, VALUE)",
+        "True",
         hunt=POISON + "test_a_poison_command_ends_with_its_timeout_and_its_neighbour_succeeds",
     ),
     Mutant(

@@ -82,17 +82,18 @@ class Deaths:
         """Counts the calls that the last process has left in ``memory``. The calls of this process then use it."""
         self.slots = CallSlots(memory)
         newest = None  # the suspect that has begun last, among those in which the process has died again
-        for _, group, call in (calls := self.slots.calls()):
-            if call[:2] == (UNLOGGED_INSTANCE, VALUE):
-                continue
+        calls = self.slots.calls()
+        counted = [(group, call) for _, group, call in calls if call[:2] != (UNLOGGED_INSTANCE, VALUE)]
+        for group, call in counted:
             if group in self.suspects and self.suspects[group].call == call:
                 newest = self.suspects[group]  # an older suspect has run alone, and the process has survived that
             else:
                 self.suspects[group] = _Suspect(call)
         if newest is not None:
             newest.twice = True
-        if not calls:  # the last process has not died, so somebody has restarted it
-            for suspect in self.suspects.values():
+        for suspect in self.suspects.values():
+            # Without calls, somebody has restarted the node. After a death in a typed command, a checkpoint may hide a resume.
+            if not calls or (not counted and suspect.call[0] == UNLOGGED_INSTANCE):
                 suspect.twice = False
         memory[:] = bytes(SIZE)
         if self.suspects:

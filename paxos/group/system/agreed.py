@@ -141,8 +141,8 @@ class Agreed:
         self.schemas_seen = SchemasSeen()
         #: The timers of typed state machines that pause after an exception.
         self.pauses: dict[int, TimerPauses] = {}
-        #: The steady time of the last ``Resume``. It is only a hint for this process, so no checkpoint has it.
-        self.resumed_at = 0
+        #: Changes with each ``Resume``; see group/applying/deaths.py. It is only a hint, so no checkpoint has it.
+        self.resume_mark = 0
         self._last_stored = last
         #: Whether the state has changed since the last call of :meth:`clear_changed`.
         self.changed = False
@@ -363,7 +363,7 @@ class Agreed:
             forget_hook(machine)()
 
     def _resume_timers(self) -> None:
-        self._context.paused, self.pauses, self.resumed_at = False, {}, self.times.steady
+        self._context.paused, self.pauses, self.resume_mark = False, {}, self.times.steady
 
     def _raise_format(self, number: int) -> None:
         if number > self.newest_format:

@@ -58,7 +58,7 @@ SET_ASIDE: Final = "could not end the expiring rows"
 _UNTIL_ENDED: Final = {
     "certificate", "clock-wrong", "insecure", "log-too-long", "newer-members", "old-copy", "state-warning", "schema-refused",
     "upgrade-overdue", "value-too-large", "archive-behind", "archive-failed", "archive-unpruned", "archive-unrenewed",
-    "archive-forked", "mirror-differs", "no-live-member", "rows-do-not-fit", *LIMITS,
+    "archive-forked", "mirror-differs", "no-live-member", "rows-do-not-fit", "timer-paused", *LIMITS,
 }  # fmt: skip
 #: These alarms are active as long as their group is failed.
 _WHILE_FAILED: Final = {
@@ -170,10 +170,11 @@ class Survey:
         self._foreign = foreign
 
     def check_pauses(self, changed: Iterable[int]) -> None:
-        """Lets each new leader raise the alarm of a poison timer, because the pause outlasts the process that has reported it."""
+        """Raises or ends the alarm of a poison timer. Each leader raises it, because a pause outlasts processes."""
         for group in filter(None, map(self._groups.running.get, changed)):
-            is_news = awaits_resume(group.agreed.pauses) and not group.alarms.has_raised("timer-paused")
-            if is_news and group.leadership.leader_id == self._engine.node_id:
+            if not awaits_resume(group.agreed.pauses):
+                group.alarms.end("timer-paused")
+            elif group.leadership.leader_id == self._engine.node_id and not group.alarms.lasts("timer-paused"):
                 text = "a timer, a backfill or an expiring row pauses, because it has ended a process twice. %s"
                 group.alarms.sound("timer-paused", text, how_to_resume(group.name), level=logging.ERROR)
 
@@ -309,8 +310,6 @@ class Survey:
                 return True
             case "time-ahead":
                 return group.agreed.times.time - self._wall() > FAR_AHEAD_SECONDS / 2 * 1e9
-            case "timer-paused":
-                return awaits_resume(group.agreed.pauses)
             case "majority-lost":
                 return group.state.lost_majority is not None
             case "place-taken" | "removed" | "replaced":

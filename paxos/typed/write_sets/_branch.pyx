@@ -97,7 +97,7 @@ cdef class Branch:
             self._journals.append(<Journal?>state.journal)
             if machine_class is not None and has_timers(machine_class):
                 self._timers[id_] = Timers(id_, state, self._context, self._running, agreed.pauses.get(id_, {}),
-                                           agreed.resumed_at, note_failure, now)
+                                           agreed.resume_mark, note_failure, now)
 
     cpdef end_with(self, seen, layouts):
         """Makes the open write set the last one. It sets ``agreed.schemas_seen`` to ``seen``, and replaces these layouts."""

@@ -56,13 +56,13 @@ class Timers:
         context: Context,
         running: RunningCall,
         pauses: TimerPauses,
-        resumed_at: int,
+        resume_mark: int,
         failed: Callable[[str, BaseException], object],
         now: Callable[[], int],
     ) -> None:
         self._state, self._context, self._failed = state, context, failed
         self._id, self._running, self._now = id_, running, now
-        self._resume_mark = resumed_at % 2**31 << 32  # see group/applying/deaths.py
+        self._resume_mark = resume_mark % 2**31 << 32
         # TIMER after a wake() in this write set, because its changes may turn wake_at() into a poison call.
         self._phase = NEXT_WAKE
         timers = enumerate(timers_of(type(state.machine)))

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 import paxos
-from failing import Failing
+from failing import LARGE, Failing
 from marks import long_cases
 from paxos.alarm import kind_of
 from paxos.node.status.overview import take_overview
@@ -78,6 +78,7 @@ class Supervised(Failing):
         super().__init__(Timed, nodes=4)
         self.name, self.poison, self.most_deaths = name, "nowhere", 100
         self.deaths: list[float] = []
+        self.dead: list[int] = []
         self._restarts: list[asyncio.Task[None]] = []
         meet.side_effect = self._meet
 
@@ -87,6 +88,7 @@ class Supervised(Failing):
         for replica in self.cluster.replicas:
             if replica.up and self._runs_group(replica) and not self._is_dead(replica):
                 self.deaths.append(self.now)
+                self.dead.append(replica.id)
                 replica.runtime.hangs.slots.close()
                 groups: Any = replica.groups.running.values()
                 for group in groups:
@@ -134,6 +136,25 @@ class Supervised(Failing):
         overview = take_overview(runtime, 0)
         assert overview is not None
         return " ".join(f"{each.text}. {each.advice}" for each in overview.problems)
+
+    async def poison_the_timer(self) -> None:
+        await self[4].execute(Timed.remind())
+        self.poison = "wake"
+        await self.sleep(60)
+
+    async def repair_the_timer(self) -> None:
+        self.poison = "nowhere"
+        await self[4].admin.resume()
+        await self.sleep(10)
+
+    async def cut_off(self, node: int) -> None:
+        self.partition([node], [each for each in range(1, 5) if each != node])
+        await self.sleep(10)
+
+    async def let_lead(self, node: int) -> None:
+        await self.sleep(10)
+        await self[(await self[4].leader()).node_id].admin.transfer(node)
+        await self.sleep(2)
 
     def active_alarms(self) -> set[str]:
         facts = [replica.runtime.survey.own_facts(0) for replica in self.cluster.replicas]
@@ -208,39 +229,68 @@ def test_the_alarm_of_a_poison_timer_lasts_as_long_as_its_pause(
     sim = Supervised(name)
 
     async def story() -> None:
-        await sim[4].execute(Timed.remind())
-        sim.poison = "wake"
-        await sim.sleep(60)
+        await sim.poison_the_timer()
         if restarts:
             sim.alarms.clear()
             await sim.restart(1, 2, 3, 4)
             await sim.sleep(10)
         assert [each.group or "" for each in sim.alarms if each.kind == "command-failed"] == [name]
         assert "command-failed" in sim.active_alarms()
-        sim.poison = "nowhere"
-        await sim[2].admin.resume()
-        await sim.sleep(1)
+        await sim.repair_the_timer()
         assert "command-failed" not in sim.active_alarms()
 
     sim.play(story)
 
 
-def test_one_resume_is_enough_whichever_node_leads_afterwards() -> None:
-    """Several nodes die twice, but only one of them pauses the timer. The others must not hold the deaths against it later."""
+@pytest.mark.parametrize("is_new_group", [False, *long_cases(True)])
+def test_a_leader_that_has_reported_one_pause_reports_the_next(is_new_group: bool) -> None:
+    sim = Supervised("shop")
+
+    async def story() -> None:
+        await sim.poison_the_timer()
+        reporter = sim.alarms[0].node_id
+        await sim.repair_the_timer()
+        if is_new_group:
+            await sim.node(4).drop_group("shop")
+            await sim.node(4).create_group("shop", kind="shop")
+        await sim.cut_off(reporter)
+        await sim.poison_the_timer()
+        sim.alarms.clear()
+        sim.heal()
+        await sim.let_lead(reporter)
+        assert [each.node_id for each in sim.alarms if each.kind == "command-failed"] == [reporter]
+
+    sim.play(story)
+
+
+@pytest.mark.parametrize("way", ["log", "own checkpoint", *long_cases("fetched checkpoint")])
+def test_one_resume_is_enough_whichever_node_leads_afterwards(way: str) -> None:
+    """Several nodes die twice, but only one of them pauses the timer. Another one learns of the resume in this ``way``."""
     sim = Supervised()
 
     async def story() -> None:
+        await sim.node(1).create_group("busy", kind="sum")
+        await sim.poison_the_timer()
+        node = next(each for each in (1, 2, 3) if sim.dead.count(each) == 2 and each != sim.alarms[0].node_id)
+        if way == "fetched checkpoint":
+            await sim.cut_off(node)
+        await sim.repair_the_timer()
+        if way == "fetched checkpoint":
+            for _ in range(80):
+                await sim[4].execute(Timed.bump())
+                await sim.node(4).group("busy").propose(LARGE, timeout=20)
+                await sim.sleep(0.2)
+            sim.heal()
+            await sim.until(lambda: sim.cluster.replicas[node - 1].group.checkpoints.installed)
+        await sim.let_lead(node)
+        if way == "own checkpoint":
+            await sim[node].admin.checkpoint()
+            sim.poison, sim.most_deaths = "command", len(sim.deaths) + 1
+            await sim[4].execute(Timed.bump("command"), timeout=30)
+            await sim.let_lead(node)
         await sim[4].execute(Timed.remind())
-        sim.poison = "wake"
-        await sim.sleep(60)
-        assert len(sim.deaths) >= 4
-        sim.poison = "nowhere"
-        await sim[2].admin.resume()
-        for node in 1, 2, 3:
-            await sim.leader().admin.transfer(node)
-            await sim[4].execute(Timed.remind())
-            await sim.sleep(10)
-            assert not await sim.problems()
+        await sim.sleep(10)
+        assert not await sim.problems()
 
     sim.play(story)
 
