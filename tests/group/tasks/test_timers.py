@@ -32,6 +32,7 @@ fired.wait()
 
 
 @pytest.mark.linux_calls
+@pytest.mark.processes
 @pytest.mark.parametrize("program", [OF_A_NODE, OF_THE_RECIPES], ids=["node", "recipes"])
 def test_a_timer_fires_after_the_wall_clock_has_jumped_back(tmp_path: Path, shim_library: Path, program: str) -> None:
     """The process sees a wall clock an hour ahead of the kernel's, as if that had been set back when each wait began."""

@@ -63,7 +63,7 @@ def mock_group(row: GroupRow) -> Any:
     side.checkpoints.running_or_postponed = False
     side.checkpoints.unapplied.size = 0
     side.members.now.members = side.members.now.learners = ()
-    side.agreed.keys = KeyTable()
+    side.agreed.keys, side.agreed.pauses = KeyTable(), {}
     side.agreed.times.time = side.agreed.times.wall = 0
     side.members.read.return_value = (MembershipTable.decode(table((1, 0))), 5)
     return side
