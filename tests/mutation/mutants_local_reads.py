@@ -137,7 +137,7 @@ LOCAL_READS: Final[tuple[Mutant, ...]] = (
         "typed/local_classes.py:own_classes",
         " and fingerprint(cls) == code",
         "",
-        hunt=_WORKER + "test_another_or_an_unknown_build_leaves_the_queries_to_the_node",
+        hunt=_WORKER + "test_another_release_of_the_library_leaves_the_queries_to_the_node",
     ),
     Mutant(
         "local-query-in-own-decimals",

@@ -10,7 +10,7 @@ from disk_machines import Tidy
 from erased import secret, secrets_among
 from nodes import DEADLINE, book
 from paxos.native.engine import formats
-from paxos.node.purger import GROUPS_AT_ONCE
+from paxos.node.purger import FILE, GROUPS_AT_ONCE
 from paxos.testing import SimCluster
 from simulation.purges import Cellar, Vault, secrets_at
 from simulation.runner import Outcome, Plan, run
@@ -299,13 +299,11 @@ def test_a_quarantine_stays_while_it_may_be_the_last_copy() -> None:
     async def main() -> None:
         await sim.node(1).create_group("pair", kind="vault", voters=[2, 3])
         await sim.sleep(3)
-        archive_fails(sim, 1, 2, 3)
-        with pytest.raises(paxos.OutcomeUnknown):
-            await sim.node(1).admin.purge(timeout=5)
+        await sim.node(1).admin.purge()
         await sim.crash(2)
         await sim.crash(3)
+        sim.cluster.world.folder(2).files().remove(FILE)  # as if node 3 had crashed before its last step
         (quarantine := sim.cluster.replicas[2].folder.path / "quarantine/001").mkdir(parents=True)
-        archive_fails(sim)
         await sim.start(3)
         await sim.sleep(60)
         assert quarantine.exists()
@@ -313,7 +311,7 @@ def test_a_quarantine_stays_while_it_may_be_the_last_copy() -> None:
         await sim.sleep(60)
         assert not quarantine.exists()
 
-    with cluster(archive="/archive") as sim:
+    with cluster() as sim:
         sim.run(main())
 
 

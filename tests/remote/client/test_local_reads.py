@@ -480,6 +480,15 @@ def test_another_or_an_unknown_build_leaves_the_queries_to_the_node(
     assert "another version of local_words" in log
 
 
+def test_another_release_of_the_library_leaves_the_queries_to_the_node(nodes: SqlNodes) -> None:
+    program = "import paxos.node.release; paxos.node.release.__version__ = '0.0.1'" + WORKER
+    folder = Path(local_words.__file__).parent
+    command = [sys.executable, "-c", program, nodes.address(1)]
+    assert "another version" not in subprocess.check_output(
+        command, env=environment(folder), text=True, timeout=DEADLINE
+    )
+
+
 def test_by_tcp_a_user_needs_the_right_to_all_rows_and_the_name_of_the_build(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
