@@ -20,7 +20,7 @@ LOCK: Final[tuple[Mutant, ...]] = (
         "52: a lease counts from the answer to its renewal",
         "recipes/lock.py:_renew",
         "= asked + SURE_SHARE * lease, None",
-        "= now() + SURE_SHARE * lease, None",
+        "= self._now() + SURE_SHARE * lease, None",
         hunt="test recipes/test_lock.py::test_a_lease_counts_from_before_its_command",
     ),
     Mutant(
