@@ -36,6 +36,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         "group/checks/divergence.py:_on_question",
         "self._ask_engine(question.instance,",
         "self._ask_engine(max(question.instance - 1, 0),",
+        more=(("group/checks/divergence.py:_on_answer", " and answer.instance == self._instance", ""),),
     ),
     Mutant(
         "leader-records-its-own-results",
