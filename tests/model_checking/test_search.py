@@ -364,7 +364,7 @@ REASONS = {
         "far-take-over-passes-over-voters", "lease-granted-without-a-promise", "receipt-of-another-origin",
         "votes-by-a-table-from-the-future", "question-of-who-is-not-in-force", "question-of-the-new-voters-alone",
         "shares-of-a-rival-are-forgotten", "share-before-the-next-take-over", "share-of-an-earlier-run", "share-without-a-lease",
-        "share-during-a-change", "waiting-value-is-chosen-by-a-newer-table",
+        "share-during-a-change", "waiting-value-is-chosen-by-a-newer-table", "share-outlives-a-change-of-length",
     ),
     "the generated scopes find it, because they count the answers that confirm a read": (
         "read-confirmed-by-old-voters-alone", "read-confirmed-without-a-vote", "read-of-before-confirmed-by-who-votes-now",
