@@ -639,7 +639,7 @@ class CheckpointManager:
     def adopt(self, manifest: Manifest) -> None:
         """Registers a fetched checkpoint, and lets the log continue after it."""
         self.installed += 1
-        self._state.machines.agreed.resume_mark = manifest.instance  # the checkpoint may cover a resume
+        self._state.machines.agreed.suspect_resume(manifest.instance)
         self._schedule.record_log_freed()
         self._engine.install(manifest.instance, manifest.chain, manifest.membership)
         self._register(manifest)

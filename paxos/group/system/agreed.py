@@ -362,6 +362,10 @@ class Agreed:
         for machine in self.machines.values():
             forget_hook(machine)()
 
+    def suspect_resume(self, instances: int) -> None:
+        """Call this for a fetched checkpoint, because the ``instances`` that it covers may have a ``Resume``."""
+        self.resume_mark = instances
+
     def _resume_timers(self) -> None:
         self._context.paused, self.pauses, self.resume_mark = False, {}, self.times.steady
 
