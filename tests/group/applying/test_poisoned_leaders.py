@@ -263,10 +263,27 @@ def test_a_leader_that_has_reported_one_pause_reports_the_next(is_new_group: boo
     sim.play(story)
 
 
-@pytest.mark.parametrize("way", ["log", "own checkpoint", *long_cases("fetched checkpoint")])
-def test_one_resume_is_enough_whichever_node_leads_afterwards(way: str) -> None:
+@pytest.mark.parametrize("name", ["", *long_cases("shop")])
+def test_a_poison_timer_pauses_again_after_an_early_resume(name: str) -> None:
+    sim = Supervised(name)
+
+    async def story() -> None:
+        await sim.poison_the_timer()
+        sim.deaths.clear()
+        await sim[4].admin.resume()
+        assert await sim.count_after_a_while() == 2
+        assert 2 <= len(sim.deaths) <= 6
+        assert "paxos admin resume" in await sim.problems()
+
+    sim.play(story)
+
+
+@pytest.mark.parametrize(
+    ("way", "name"), [("log", ""), ("own checkpoint", ""), *long_cases(("log", "shop"), ("fetched checkpoint", ""))]
+)
+def test_one_resume_is_enough_whichever_node_leads_afterwards(way: str, name: str) -> None:
     """Several nodes die twice, but only one of them pauses the timer. Another one learns of the resume in this ``way``."""
-    sim = Supervised()
+    sim = Supervised(name)
 
     async def story() -> None:
         await sim.node(1).create_group("busy", kind="sum")
