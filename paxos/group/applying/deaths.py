@@ -92,8 +92,9 @@ class Deaths:
         if newest is not None:
             newest.twice = True
         for suspect in self.suspects.values():
-            # Without calls, somebody has restarted the node. After a death in a typed command, a checkpoint may hide a resume.
-            if not calls or (not counted and suspect.call[0] == UNLOGGED_INSTANCE):
+            # The process has died in a typed command. This one may load a checkpoint that covers the resume of a timer.
+            may_be_resumed = not counted and suspect.call[0] == UNLOGGED_INSTANCE
+            if not calls or may_be_resumed:  # without calls, somebody has restarted the node
                 suspect.twice = False
         memory[:] = bytes(SIZE)
         if self.suspects:
