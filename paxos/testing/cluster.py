@@ -16,7 +16,7 @@ import logging
 import random
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import is_dataclass, replace
 from functools import cache, partial
 from pathlib import Path
@@ -677,7 +677,7 @@ class Cluster:
         first_values, first_results = history[instance]
         if values != first_values:
             raise Diverged(name, instance, f"values {values!r} on node {machine.node}, {first_values!r} before")
-        if results != first_results and _contents(results) != _contents(first_results):
+        if not _are_alike(results, first_results):
             raise Diverged(name, instance, f"results {results!r} on node {machine.node}, {first_results!r} before")
 
     def compare_write_set(
@@ -827,16 +827,35 @@ class Cluster:
         return len(states) == 1 and all(chosen == applied for chosen, _, applied, _ in states)
 
 
-def _contents(value: object) -> object:
-    """Returns what to compare in place of a result. With ``==``, two exceptions with the same contents would differ."""
+def _are_alike(first: object, second: object) -> bool:
+    """Like ``==``, but it also knows exceptions, NaN, objects that equal only themselves, and cycles of references."""
+    with suppress(RecursionError):
+        if first == second:
+            return True
+    pairs = [(first, second)]
+    seen: dict[tuple[int, int], object] = {}  # it keeps the pairs, so that their ids are not used again
+    while pairs:
+        one, other = pair = pairs.pop()
+        if one is other or (id(one), id(other)) in seen:
+            continue
+        seen[id(one), id(other)] = pair
+        (label, parts), (other_label, other_parts) = map(_take_apart, pair)
+        if label != other_label or parts.keys() != other_parts.keys():
+            return False
+        pairs += ((parts[key], other_parts[key]) for key in parts)
+    return True
+
+
+def _take_apart(value: object) -> tuple[object, Mapping[Any, object]]:
+    """Returns what ``==`` can compare, and the parts that need a closer look."""
     cls = type(value)
     if isinstance(value, BaseException):
-        return cls, str(value), _contents((value.args, object.__getstate__(value)))
+        return (cls, str(value)), {"args": value.args, "state": object.__getstate__(value)}
     if isinstance(value, list | tuple):
-        return cls, [*map(_contents, value)]
+        return cls, dict(enumerate(value))
     if isinstance(value, dict):
-        return {key: _contents(item) for key, item in value.items()}
+        return dict, value
     if isinstance(value, float):
-        return float, repr(value)  # for NaN
+        return repr(value), {}  # for NaN
     has_fields = not callable(value) and (is_dataclass(cls) or cls.__eq__ is object.__eq__)
-    return (cls, _contents(state)) if has_fields and (state := object.__getstate__(value)) else value
+    return (cls, {"state": state}) if has_fields and (state := object.__getstate__(value)) else ([value], {})

@@ -52,7 +52,24 @@ def test_the_simulation_runs_real_nodes(sim_cluster: MakeSimCluster) -> None:
     cluster.run(story())
 
 
-@pytest.mark.parametrize("make", [lambda: ValueError("bad"), lambda: [Opaque(1), Short(1)], lambda: float("nan")])
+def error_in_a_cycle(number=1):
+    error = Short(items := [number])
+    items.append(error)
+    return error
+
+
+def list_in_a_cycle(number=1):
+    items = []
+    items += [items, number]
+    return items
+
+
+CYCLES = [error_in_a_cycle, list_in_a_cycle]
+
+
+@pytest.mark.parametrize(
+    "make", [lambda: ValueError("bad"), lambda: [Opaque(1), Short(1)], lambda: float("nan"), *CYCLES]
+)
 def test_results_that_equal_only_themselves_are_no_divergence(sim_cluster: MakeSimCluster, make: Callable) -> None:
     class Machine(paxos.StateMachine):
         def apply(self, instance: int, value: bytes) -> object:
@@ -76,7 +93,19 @@ class Opaque:
         self.number = number
 
 
-@pytest.mark.parametrize("make", [ValueError, Short, Opaque, lambda number: Short(lambda: number), lambda _: object()])
+@pytest.mark.parametrize(
+    "make",
+    [
+        ValueError,
+        Short,
+        Opaque,
+        lambda number: Short(lambda: number),
+        lambda _: object(),
+        lambda number: [0] * number,
+        lambda number: list if number else [],
+        *CYCLES,
+    ],
+)
 def test_results_with_different_contents_are_a_divergence(make: Callable) -> None:
     class Machine(paxos.StateMachine):
         def apply(self, instance: int, value: bytes) -> object:
