@@ -49,8 +49,8 @@ OF_NODE: Final = {
     "archive_lag_seconds": "Age of the oldest write that the archive could not restore. 0 also without an archive.",
     "certificate_expiry_time_seconds": "First end of a certificate of any port, in seconds since the epoch. 0: none.",
     "groups": "Groups on this node, with the first one, by `state`: failed, no_leader, behind, checkpoint_failed or ok. "
-    "Each group counts for the first state that applies. A group on other nodes counts as no_leader if this node reaches "
-    "none of its voters.",
+    "Each group counts for the first state that applies. One that hangs is behind. A group on other nodes counts as "
+    "no_leader if this node reaches none of its voters.",
     "groups_missing_voters": "Groups of the cluster that have fewer voters than they want.",
     "led_groups": "Groups whose leader is this node.",
     "omitted_groups": "Groups that have no series of their own, because the node has too many.",

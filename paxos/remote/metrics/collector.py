@@ -199,7 +199,7 @@ def _state(group: GroupSnapshot) -> str:
         return "failed"
     if not group.has_leader and not group.outside:  # a group that has moved away needs no leader here
         return "no_leader"
-    if group.lag > MAX_LAG_INSTANCES or group.needs_checkpoint:
+    if group.lag > MAX_LAG_INSTANCES or group.needs_checkpoint or group.hangs:
         return "behind"
     return "checkpoint_failed" if group.checkpoint_failed else "ok"
 

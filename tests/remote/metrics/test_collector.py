@@ -329,7 +329,7 @@ async def test_a_node_waits_once_for_its_groups(
         ({"lag": MAX_LAG_INSTANCES + 1}, "behind", True, f"... it is {MAX_LAG_INSTANCES + 1} instances behind"),
         ({"needs_checkpoint": True}, "behind", True, "this node is catching up: ..."),
         ({"checkpoint_failed": True}, "checkpoint_failed", False, ""),
-        ({"hangs": True}, "ok", False, "the state machine has been blocked ..."),
+        ({"hangs": True}, "behind", False, "the state machine has been blocked ..."),
         ({"votes": False, "members": {}}, "ok", True, "this node has no vote yet"),
     ],
 )
