@@ -149,12 +149,13 @@ async def follow(
             return
 
 
-STATUS: dict[type, int] = {SeatTaken: 409, paxos.UnknownGroup: 404, paxos.KeyReused: 422}
+STATUS: dict[type, int] = {SeatTaken: 409, paxos.UnknownGroup: 404, paxos.KeyReused: 422, paxos.ResultNotKept: 410}
 
 
 @app.exception_handler(SeatTaken)
 @app.exception_handler(paxos.Refused)
 @app.exception_handler(paxos.OutcomeUnknown)
+@app.exception_handler(paxos.ResultNotKept)
 async def failed(request: Request, error: Exception) -> JSONResponse:
     """After the status 503, the caller repeats its request with the same key."""
     return JSONResponse({"error": str(error)}, STATUS.get(type(error), 503))

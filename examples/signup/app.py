@@ -107,10 +107,13 @@ async def log_in(login: Login) -> dict[str, datetime]:
 @app.exception_handler(EmailTaken)
 @app.exception_handler(paxos.Refused)
 @app.exception_handler(paxos.OutcomeUnknown)
+@app.exception_handler(paxos.ResultNotKept)
 async def failed(request: Request, error: Exception) -> JSONResponse:
     if isinstance(error, EmailTaken):
         return JSONResponse({"detail": str(error)}, 409)
     if isinstance(error, paxos.KeyReused):
         return JSONResponse({"detail": "this Idempotency-Key belongs to another request"}, 422)
+    if isinstance(error, paxos.ResultNotKept):
+        return JSONResponse({"detail": "this request has run, but its answer is gone. Try to log in"}, 410)
     logging.warning("%s has failed: %s", request.url.path, error)
     return JSONResponse({"detail": "try again, with the same Idempotency-Key"}, 503)

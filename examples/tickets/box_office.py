@@ -63,7 +63,14 @@ async def buy(name: str, number: int, guest: Guest, idempotency_key: Key = None)
     return {"cents": await store.group(name).execute(Show.buy(number, guest), key=idempotency_key)}
 
 
-STATUS = {NotYours: 409, KeyError: 404, paxos.UnknownGroup: 404, paxos.ConfigError: 422, paxos.KeyReused: 422}
+STATUS = {
+    NotYours: 409,
+    KeyError: 404,
+    paxos.UnknownGroup: 404,
+    paxos.ConfigError: 422,
+    paxos.KeyReused: 422,
+    paxos.ResultNotKept: 410,
+}
 
 
 @app.exception_handler(NotYours)
@@ -72,4 +79,6 @@ STATUS = {NotYours: 409, KeyError: 404, paxos.UnknownGroup: 404, paxos.ConfigErr
 async def failed(request: Request, error: Exception) -> JSONResponse:
     if status := STATUS.get(type(error)):
         return JSONResponse({"detail": str(error)}, status)
+    if not isinstance(error, paxos.Refused | paxos.OutcomeUnknown):
+        raise error  # a retry would not help, so the status is 500
     return JSONResponse({"detail": "try again, with the same Idempotency-Key"}, 503)

@@ -228,6 +228,10 @@ def test_the_booking_service(
         machines.start(1)
         assert machines.ask(1, "GET /opera/tosca/bookings") == (200, b'["1","2","3","4","5"]')
 
+        assert book(1, "6", Idempotency_Key="b") == 204
+        client.admin.purge()
+        assert book(1, "6", Idempotency_Key="b") == 410
+
 
 #: Values that no example expects.
 UNEXPECTED = [b"", b"five", b"\xff", b"a b c", b"a five", b"add a five", b"9" * 5000, b"a " + b"9" * 5000, b"a 1e999"]

@@ -122,6 +122,8 @@ def test_a_reload_keeps_the_data_and_the_keys(tmp_path: Path) -> None:
         wait_for(lambda: len(set(project.reporters())) > 1, "the job runs after the reload")
         assert project.sign_up() == first
         assert project.sign_up("another") == {"detail": "ada@example.com already has an account"}
+        project.run("paxos admin purge --at unix:data.sock")
+        assert "its answer is gone" in project.sign_up()["detail"]
 
 
 @pytest.mark.processes

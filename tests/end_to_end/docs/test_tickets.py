@@ -114,6 +114,14 @@ def test_a_hold_ends_although_the_leader_has_died(tmp_path):
 
 
 @pytest.mark.long
+def test_a_retry_after_a_purge_is_not_told_to_try_again(tmp_path):
+    with running(tmp_path, hold_seconds=3600) as service, service.connect(1, 2, 3) as client:
+        assert service.buy(7, "ada") == (200, {"cents": 2500})
+        client.admin.purge()
+        assert service.ask("POST", f"{SHOW}/buy/7?guest=ada")[0] == 410
+
+
+@pytest.mark.long
 def test_the_releases_keep_the_prices_of_old_seats(tmp_path):
     with running(tmp_path, hold_seconds=3600) as service:
         for release in 2, 3:
