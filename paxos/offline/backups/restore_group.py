@@ -155,7 +155,7 @@ class GroupRestore:
             raise ConfigError(f"{group_title(source.name)} cannot be brought back: give it snapshot() and restore()")
         with scratch_files() as files, replayed(source, replaying, revision, None, report) as copy:
             store, end = CheckpointStore(files), copy.next
-            if source.row is not None and end < source.row.start:
+            if not copy.state.agreed.has_begun or (source.row is not None and end < source.row.start):
                 raise ConfigError(f"{group_title(source.name)} had no state yet. Use a later moment, or another node")
             # The checkpoint gets a round instance above the old ones, far above any that the empty new group chooses.
             start = ((end + 1) // plan.stride + 1) * plan.stride
@@ -216,7 +216,7 @@ class GroupRestore:
                 return check_fit(states, own, known, seen)
             except SchemaDiffers as error:
                 raise ConfigError(f"{error}. Nothing was changed. {_OTHER_KIND}") from error
-        if states and not any(map(has_served, running)):
+        if not any(map(has_served, running)):
             raise ConfigError(
                 f"the nodes run another schema than {group_title(self._source.name)} had, so its data need a check. Give the "
                 "class that the nodes run, with --app or as the factory. Nothing was changed"

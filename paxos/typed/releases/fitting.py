@@ -60,8 +60,9 @@ def check_fit(states: Mapping[int, StoredState], own: Schema, known: RecordedSch
         row_error = str(error)
     if any(own.checksum not in state.classes for state in states.values()):
         layout_error = candidate.refused_default(states, own.owners) or layout_error
-    for id_, roles in roles_in(known.schemas[own.checksum].description).items():
-        layout_error = layout_error or why_unfilled(states[id_], roles)
+    roles = roles_in(known.schemas[own.checksum].description)
+    for id_, state in states.items():
+        layout_error = layout_error or why_unfilled(state, roles.get(id_, {}))
     verdict = candidate.verdict(layout_error, row_error)
     if verdict.refusal:
         raise SchemaDiffers(verdict.refusal)
