@@ -75,9 +75,13 @@ def history(
     machines = {} if factory is None else machines_of(factory)
     if machines:
         source.check_machines(machines)
+    unchecked = machines  # only a value shows that a group without a class takes bytes
     values, first = _Values(), max(since if isinstance(since, int) else 0, source.first)
     for instance, time, runs in between(source.instances(first), since, before, source, gap):
         for index, logged, machine, value, notes in values.of(instance, runs):
+            if unchecked:
+                source.check_machines(unchecked, used=True)
+                unchecked = {}
             id_ = ValueId(instance, index, value_checksum(logged))
             if source.skips.decided(id_) is not None:
                 notes.append("skipped" if source.skips.undecided(instance) != id_ else "to be skipped")

@@ -268,10 +268,15 @@ class GroupSource(ABC):
         """Returns state machines that can apply the write sets of a typed group."""
         return dict.fromkeys(self.classes[self.kind].machines, StateWithoutClass)
 
-    def check_machines(self, machines: Mapping[int, StateMachine]) -> None:
-        """Raises SchemaDiffers if other state machines are typed than in this group."""
+    def check_machines(self, machines: Mapping[int, StateMachine], *, used: bool = False) -> None:
+        """Raises SchemaDiffers if other state machines are typed than in this group.
+
+        A new cluster may still wait for its first class. So a first group without one counts as a group of bytes only if it
+        is known to be ``used``. A replay finds that out by itself, as a node does; see ``Agreed.note_use``.
+        """
+        used = used or self.row is not None or bool(self.kinds)
         typed = [id_ for id_, each in machines.items() if each.commands_of is not None]
-        if refusal := other_machines(self.kind, self.classes.get(self.kind, NO_SCHEMAS), typed, used=True):
+        if refusal := other_machines(self.kind, self.classes.get(self.kind, NO_SCHEMAS), typed, used=used):
             raise refusal
 
     def checkpoint_at(self, instance: int) -> Manifest | None:

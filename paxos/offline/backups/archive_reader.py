@@ -24,17 +24,7 @@ from paxos.errors import CorruptBackup
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore, Manifest
 from paxos.group.system.answers import Runs
 from paxos.group.system.group_table import GroupRow
-from paxos.group.system.records import (
-    SKIPS_ID,
-    SYSTEM_ID,
-    Calls,
-    KeyedCalls,
-    KnownKinds,
-    Tombstone,
-    ValuePart,
-    WriteSet,
-    decode,
-)
+from paxos.group.system.records import SKIPS_ID, Tombstone, decode
 from paxos.group.system.skip_list import record_in
 from paxos.machine.statemachine import StateMachine
 from paxos.native.log._log_tail import values_of_run
@@ -45,9 +35,6 @@ from paxos.offline.log_records import Value
 from paxos.offline.moments import PRECISION_NS, Moment, require_past, wall_at
 from paxos.offline.replay import GroupSource, scratch_files
 from paxos.offline.stopped_node import Progress, silent
-
-#: A typed cluster has none of these records before its first class.
-_OF_USE: Final = Calls, KeyedCalls, KnownKinds, ValuePart, WriteSet
 
 _SKIPS: Final = SKIPS_ID.to_bytes(4, "little")
 
@@ -96,18 +83,10 @@ class ArchiveSource(GroupSource):
         #: The nodes of the group, if none of them uses this archive.
         self.moved_to = catalog.moved_to(self.row)
 
-    def check_machines(self, machines: Mapping[int, StateMachine]) -> None:
+    def check_machines(self, machines: Mapping[int, StateMachine], *, used: bool = False) -> None:
         if self._catalog.corrupt_kinds and not self.is_typed and any(each.commands_of for each in machines.values()):
             raise CorruptBackup(f"{self._catalog.corrupt_kinds[0]}. A restore of the whole cluster does not need it")
-        if self.is_typed or not self._is_unused():
-            super().check_machines(machines)
-
-    def _is_unused(self) -> bool:
-        """Whether the archive of a new cluster ends before its first value, and so perhaps before its first class."""
-        if self.row is not None or self.first:
-            return False
-        values = ((machine, each) for _, runs in self._chosen(0) for machine, run in runs for each in run)
-        return all(machine == SYSTEM_ID and not isinstance(decode(each), _OF_USE) for machine, each in values)
+        super().check_machines(machines, used=used)
 
     def begin_with_state(self) -> bool:
         """Fetches the newest intact checkpoint before the limit. Returns False if no replay can begin."""

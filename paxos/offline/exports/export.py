@@ -34,8 +34,8 @@ def export_of(source: GroupSource, only: Collection[str] = ()) -> Iterator[Expor
     """Yields the last state of a source. ``only`` selects tables and attributes. Raises PaxosError."""
     if not source.is_typed:
         raise ConfigError(
-            f"{group_title(source.name)} has no paxos.Replicated, and so no tables. Name another group with --group, or use "
-            "`paxos sql export` for a database"
+            f"{group_title(source.name)} has no paxos.Replicated, or has had no write yet. So it has no tables. Name another "
+            "group with --group, or use `paxos sql export` for a database"
         )
     with ExitStack() as stack:
         factory = dict.fromkeys(source.classes[source.kind].machines, partial(SpooledState, stack))

@@ -126,18 +126,6 @@ def checker_of(sim: Archiving) -> Archives:
     return checker
 
 
-@scene(factory=Registers, kinds={})
-async def test_an_archive_fits_typed_code_until_it_has_a_value(sim: Archiving) -> None:
-    """Before the first class is recorded, the archive of a typed cluster looks like this one."""
-    await sim.node(1).wait_ready()
-    await sim.caught_up()
-    assert notes_in(sim.archive) == []
-    await sim.add(b"append:1:1:")
-    await sim.caught_up()
-    with pytest.raises(paxos.SchemaDiffers), group_in_archive(sim.archive, "", None) as source:
-        source.check_machines({0: Notes()})
-
-
 @scene(nodes=1)
 async def test_a_time_that_comes_again_behind_a_gap_needs_an_instance(
     sim: Archiving, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
