@@ -31,7 +31,7 @@ from typing import Final
 import msgspec
 
 from paxos.errors import SchemaDiffers, kind_title, listed
-from paxos.group.system.recorded_schemas import VARIANT_MARK, RecordedSchemas, other_machines
+from paxos.group.system.recorded_schemas import VARIANT_MARK, RecordedSchemas, are_variants, other_machines
 from paxos.machine.statemachine import StateMachine
 from paxos.node.cluster.extension import ClusterHost
 from paxos.typed.codec.annotations import Annotations
@@ -285,6 +285,9 @@ class _MachineCheck:
     def _default_errors(self) -> Iterator[str]:
         """Refuses a default that seems to correct that of a withdrawn release. The old rows would ignore it."""
         fields = [field for field in self._changed_defaults() if not self._varies(field)]
+        known = self._known
+        if fields and any(not are_variants(each, known.of_majority()) for each in known.members.values()):
+            yield "A release counts as withdrawn while most nodes lack it. If you are still deploying one, finish that first"
         for field in fields:
             yield self._changes.explain_withdrawn_default(*field, self._dropped)
         if fields and self._variants:

@@ -115,6 +115,16 @@ def test_a_withdrawn_attribute_gets_a_name_that_is_still_free(line: str) -> None
     kind.start(release(body=line.format(3), decorator=decorator), 1)
 
 
+def test_a_release_that_comes_too_early_is_told_to_finish_the_previous_one() -> None:
+    first, second = release("x: int | None = None"), release("x: int = 0")
+    (kind := Kind(PLAIN)).start(first, 1)
+    assert "finish that first" in kind.refusal(second)
+    kind.start(PLAIN, 1)
+    assert "finish that first" not in kind.refusal(second)
+    kind.start(first, 1, 2, 3)
+    kind.start(second, 1)
+
+
 def test_the_first_default_may_come_from_a_second_canary() -> None:
     kind = Kind(PLAIN)
     for field in "x: int", "x: int = 1":
