@@ -41,12 +41,14 @@ def workers_summary(results: Results) -> str:
 
 def runs(results: Results) -> str:
     rows = [["part", "machine", "windows", "bare write; round trip, ms", "load average"]]
+    previous = ""
     for name, run in {"`--systems all`": results, **{f"`--{name}`": getattr(results, name) for name in PARTS}}.items():
         if run:
             windows = f"{run.rounds} of {run.seconds:g} s" if run.rounds else "-"
             windows += f", at {100 * run.scale:g} % of the size" if run.scale < 1 else ""
             floors = "; ".join(number(median(each)) for each in (run.write_ms, run.round_trip_ms))
-            rows.append([name, run.machine, windows, floors, number(median(run.load_average))])
+            machine, previous = "the same" if run.machine == previous else run.machine, run.machine
+            rows.append([name, machine, windows, floors, number(median(run.load_average))])
     return table(rows, texts=3)
 
 

@@ -1,5 +1,5 @@
 # The command `paxos` as an image. Build it at the top of the source tree:
-#   docker build --file examples/container/Dockerfile --tag paxos:0.5.3 .
+#   docker build --file examples/container/Dockerfile --tag paxos:0.5.4 .
 
 # This image has a C compiler that knows C23, and the headers of OpenSSL.
 FROM python:3.15-trixie AS build

@@ -40,7 +40,7 @@ spec:
             matchLabels: {app: paxos}
       containers:
         - name: paxos
-          image: paxos:0.5.3  # Name the image that you have built from examples/container/Dockerfile.
+          image: paxos:0.5.4  # Name the image that you have built from examples/container/Dockerfile.
           args: [run]
           env:
             - name: PAXOS_NODE_ID
