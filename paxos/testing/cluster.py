@@ -840,8 +840,11 @@ def _are_alike(first: object, second: object) -> bool:
             continue
         seen[id(one), id(other)] = pair
         (label, parts), (other_label, other_parts) = map(_take_apart, pair)
-        if label != other_label or parts.keys() != other_parts.keys():
-            return False
+        try:
+            if label != other_label or parts.keys() != other_parts.keys():
+                return False
+        except RecursionError:  # the class's own __eq__ has run into a cycle
+            pairs.append((_reduced(one), _reduced(other)))
         pairs += ((parts[key], other_parts[key]) for key in parts)
     return True
 
@@ -859,3 +862,8 @@ def _take_apart(value: object) -> tuple[object, Mapping[Any, object]]:
         return repr(value), {}  # for NaN
     has_fields = not callable(value) and (is_dataclass(cls) or cls.__eq__ is object.__eq__)
     return (cls, {"state": state}) if has_fields and (state := object.__getstate__(value)) else ([value], {})
+
+
+def _reduced(value: object) -> list[object]:
+    """Returns the parts from which ``copy.copy`` would rebuild a value."""
+    return [[*part] if isinstance(part, Iterator) else part for part in value.__reduce_ex__(4)]

@@ -3,9 +3,11 @@
 import asyncio
 import re
 import socket as socketlib
+from collections import deque
 from collections.abc import Callable
 from dataclasses import fields, replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -64,7 +66,13 @@ def list_in_a_cycle(number=1):
     return items
 
 
-CYCLES = [error_in_a_cycle, list_in_a_cycle]
+def own_equality_in_a_cycle(number=1):
+    items = deque()
+    items += [SimpleNamespace(items=items), number]
+    return items
+
+
+CYCLES = [error_in_a_cycle, list_in_a_cycle, own_equality_in_a_cycle]
 
 
 @pytest.mark.parametrize(
