@@ -163,6 +163,11 @@ def _read(
             if source.is_typed:
                 source.check_machines(machines)
                 copy.show_in(machines)
+            elif not copy.state.agreed.has_begun:  # typed code, and no value has shown whether it fits
+                raise ConfigError(
+                    f"{group_title(group)} has no recorded class: it takes bytes, or awaits its first class. Check --app "
+                    "and --group, or try again after the first write"
+                )
             states = {
                 id_: each.contents() if isinstance(each, KvStateMachine) else state_of(each)
                 for id_, each in machines.items()

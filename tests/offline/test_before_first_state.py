@@ -6,6 +6,8 @@ import pytest
 
 import paxos
 from archives import Notes, notes_in, scene
+from commands import complaint
+from nodes import DEADLINE, book
 from paxos.offline.backups.archive_reader import group_in_archive
 from paxos.offline.backups.restore_group import GroupRestore
 from paxos.offline.history import history
@@ -91,3 +93,14 @@ async def test_typed_code_brings_nothing_into_a_kind_of_bytes(sim):
     await sim.caught_up()
     with pytest.raises(paxos.ConfigError, match="no state yet"):
         await bring_back(sim, "", 1, Notes, "notes")
+
+
+def test_the_command_line_neither_shows_nor_imports_typed_rows_at_a_group_of_bytes(tmp_path):
+    """Timers may have changed the state of bytes, although its log has no value."""
+    (rows := tmp_path / "rows.csv").write_text("key,value\n1,2\n")
+    at = book(1)[1]
+    options = "--app", "archives:Notes", "--at", at
+    with paxos.SyncNode.open(tmp_path / "data", node_id=1, cluster=book(1), state_machine=Plain, serve=at) as node:
+        node.wait_ready(DEADLINE)
+        assert "--group" in complaint(1, "inspect", "state", *options)
+        assert "--group" in complaint(1, "import", rows, "items", "--key", "key", *options)

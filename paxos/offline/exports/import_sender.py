@@ -10,7 +10,7 @@ from typing import Final
 
 from paxos.api.group import SyncGroup
 from paxos.api.tables import load_page
-from paxos.errors import InvalidValue, PaxosError, listed
+from paxos.errors import ConfigError, InvalidValue, PaxosError, listed
 from paxos.offline.exports.header import title
 from paxos.offline.exports.import_table import ImportTable, Page
 from paxos.typed.table_calls import HAS_OTHER_VALUE
@@ -98,6 +98,8 @@ class ImportSender:
         overwrite = table in self._replaceable
         try:
             loaded = load_page(remote, table.name, rows, overwrite=overwrite, dry=dry, assign=table.is_assigned)
+        except TypeError as error:
+            raise ConfigError(f"{error}. Check --app and --group") from error
         except InvalidValue as error:
             if len(page) == 1:
                 raise PaxosError(f"{page[0][0]}: {str(error).removesuffix('. Nothing was changed')}") from error
