@@ -60,7 +60,7 @@ BACKFILLS: Final = (
         "backfill-not-rehearsed",
         "101: a rehearsal or a restore takes a class whose backfill is not complete",
         "typed/releases/fitting.py:check_fit",
-        "why_unfilled(states[id_], roles)",
+        "why_unfilled(state, roles.get(id_, {}))",
         '""',
         hunt=f"{_TEST}a_restored_group_keeps_its_record_or_its_lack",
     ),

@@ -99,8 +99,8 @@ SEEDS: Final[tuple[Mutant, ...]] = (
         "seed-is-not-checked",
         "73: a state of another class is restored without a check",
         "offline/backups/restore_group.py:_check_schema",
-        "states and not",
-        "False and not",
+        "if not any(map(has_served, running))",
+        "if False",
         hunt="test offline/backups/test_restore_group_simulated.py::test_an_old_state_gets_the_class_of_the_nodes",
     ),
     Mutant(
