@@ -38,8 +38,8 @@ class Plain(paxos.StateMachine):
         reader.read(1000)
 
 
-def values_in(archive, code):
-    with group_in_archive(archive, "", None) as source:
+def values_in(archive, code, group=""):
+    with group_in_archive(archive, group, None) as source:
         return [*history(source, 0, 1 << 60, code, lambda machine, value: None, print)]
 
 
@@ -71,6 +71,15 @@ async def test_a_log_of_bytes_refuses_typed_code_once_it_has_a_value(sim):
             read(sim.archive)
 
 
+@scene(factory=Plain)
+async def test_named_groups_of_bytes_refuse_typed_code_without_any_value(sim):
+    await sim.node(1).create_group("unused", kind="notes")
+    await sim.caught_up()
+    for group in "", "unused":
+        with pytest.raises(paxos.SchemaDiffers):
+            values_in(sim.archive, Notes, group)
+
+
 @scene(factory=Filled)
 async def test_a_group_before_its_first_state_passes_a_rehearsal_but_is_not_brought_back(sim):
     """The new group would make a first state of its own, and the empty checkpoint would leave it unable to write."""
@@ -100,7 +109,10 @@ def test_the_command_line_neither_shows_nor_imports_typed_rows_at_a_group_of_byt
     (rows := tmp_path / "rows.csv").write_text("key,value\n1,2\n")
     at = book(1)[1]
     options = "--app", "archives:Notes", "--at", at
-    with paxos.SyncNode.open(tmp_path / "data", node_id=1, cluster=book(1), state_machine=Plain, serve=at) as node:
+    code = {"state_machine": Plain, "kinds": {"plain": Plain}}
+    with paxos.SyncNode.open(tmp_path / "data", node_id=1, cluster=book(1), serve=at, **code) as node:
         node.wait_ready(DEADLINE)
         assert "--group" in complaint(1, "inspect", "state", *options)
         assert "--group" in complaint(1, "import", rows, "items", "--key", "key", *options)
+        node.create_group("unused", kind="plain", timeout=DEADLINE)
+        assert "--group" in complaint(1, "inspect", "history", *options)

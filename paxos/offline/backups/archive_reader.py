@@ -86,7 +86,7 @@ class ArchiveSource(GroupSource):
     def check_machines(self, machines: Mapping[int, StateMachine], *, used: bool = False) -> None:
         if self._catalog.corrupt_kinds and not self.is_typed and any(each.commands_of for each in machines.values()):
             raise CorruptBackup(f"{self._catalog.corrupt_kinds[0]}. A restore of the whole cluster does not need it")
-        super().check_machines(machines, used=used)
+        super().check_machines(machines, used=used or bool(self._catalog.rows))
 
     def begin_with_state(self) -> bool:
         """Fetches the newest intact checkpoint before the limit. Returns False if no replay can begin."""
