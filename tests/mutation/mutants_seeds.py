@@ -64,6 +64,14 @@ SEEDS: Final[tuple[Mutant, ...]] = (
         hunt="test offline/backups/test_restore_group_simulated.py::test_the_group_has_a_new_epoch_and_its_timer_waits",
     ),
     Mutant(
+        "seed-has-no-state",
+        "73: a typed group comes back from before its first state",
+        "offline/backups/restore_group.py:run",
+        "not copy.state.agreed.has_begun or",
+        "",
+        hunt="test offline/test_before_first_state.py::test_typed_code_brings_nothing_into_a_kind_of_bytes",
+    ),
+    Mutant(
         "seed-is-not-awaited",
         "73: a call reaches a group that is being restored",
         "node/cluster/groups.py:get",
